@@ -13,7 +13,9 @@ from benchmarks.peers.figures import (
     PYSYNCOBJ,
     SEQUENTIAL_P50,
     WEB_PEERS,
+    WIDE_AREA,
     Samples,
+    SiteLoad,
     embedded_rate,
     figure,
     rate,
@@ -32,11 +34,15 @@ class Headline(NamedTuple):
     higher_is_better: bool = False
     ours: str = OURS
 
+    def gain(self, ours: float, theirs: float) -> float:
+        """Return how many times faster we are. Below 1, we are slower."""
+        return ours / theirs if self.higher_is_better else theirs / ours
+
     def best_peer(self, samples: Samples) -> tuple[float, str] | None:
-        """Return the best figure of the other systems and its name, unless one was not measured."""
+        """Return the best figure of the other systems and whose it is, unless one is missing."""
         known = [
-            (value, name)
-            for system, name in self.peers.items()
+            (value, system)
+            for system in self.peers
             if (value := figure(samples, system, self.row)) is not None
         ]
         if len(known) < len(self.peers):
@@ -55,6 +61,19 @@ HEADLINES = (
         higher_is_better=True,
     ),
     Headline("key-value: one write, ms", "peers", SEQUENTIAL_P50, _STORES),
+    Headline(
+        "key-value: reads/s, 64 in flight",
+        "peers",
+        rate("read", 64),
+        _STORES,
+        higher_is_better=True,
+    ),
+    Headline(
+        "one write at a follower, sites 25 ms apart, ms",
+        WIDE_AREA,
+        SiteLoad(25, "write", "follower", 1).row,
+        _STORES,
+    ),
     Headline("failover after the leader is killed, s", "peers", PAUSE, _STORES),
     Headline(
         "failover after the leader freezes, s",

@@ -226,7 +226,8 @@ def headlines(records: Mapping[str, Record]) -> str:
     if main := records.get("peers"):
         peers = (f"{name} {main['versions'][name]}" for name in PEERS if name in main["versions"])
         conditions += f" Key-value rounds last {main['window_s']:g} s, against {', '.join(peers)}."
-    return f"{table(['', OURS, 'best other system', f'{OURS} is'], cells)}\n\n{wrapped(conditions)}"
+    heads = ["", OURS, "best other system", "our speed / theirs (range of the rounds)"]
+    return f"{table(heads, cells)}\n\n{wrapped(conditions)}"
 
 
 def _headline_cells(headline: Headline, samples: Samples) -> list[str]:
@@ -236,10 +237,12 @@ def _headline_cells(headline: Headline, samples: Samples) -> list[str]:
     best = headline.best_peer(samples)
     if not ours or best is None:
         return [headline.label, number(ours), number(None), ""]
-    theirs, name = best
-    gain = ours / theirs if headline.higher_is_better else theirs / ours
-    verdict = f"{gain:.1f} times better" if gain > 1 else f"{1 / gain:.1f} times worse"
-    return [headline.label, number(ours), f"{number(theirs)} ({name})", verdict]
+    theirs, peer = best
+    gains = list(
+        map(headline.gain, *(samples[each][headline.row] for each in (headline.ours, peer)))
+    )
+    gain = f"{times(headline.gain(ours, theirs))} ({times(min(gains))} to {times(max(gains))})"
+    return [headline.label, number(ours), f"{number(theirs)} ({headline.peers[peer]})", gain]
 
 
 def measured_on(record: Record) -> str:

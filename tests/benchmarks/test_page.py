@@ -78,13 +78,13 @@ def test_failed_run_prints_its_reasons_and_exits_with_status_1(capsys) -> None:
 
 def test_headlines_show_wins_losses_and_the_frozen_leader_below_the_killed_one() -> None:
     samples = {name: {WRITES: [4.0], PAUSE: [1.0]} for name in ("etcd", "ZooKeeper")}
-    samples["NATS"] = {WRITES: [6.0], PAUSE: [0.5]}
-    samples["multipaxos"] = {WRITES: [3.0], PAUSE: [0.1]}
+    samples["NATS"] = {WRITES: [6.0, 5.0, 8.0], PAUSE: [0.5, 0.4, 0.6]}
+    samples["multipaxos"] = {WRITES: [3.0, 4.0, 2.0], PAUSE: [0.1, 0.2, 0.1]}
     frozen = {"TCP": {"failover: SIGSTOP of the leader: longest wait of a small write, s": [2.5]}}
     text = page.headlines({"peers": run_record(samples), "overload": run_record(frozen)})
-    assert "| 3 | 6 (NATS) | 2.0 times worse |" in text
+    assert "| 3 | 6 (NATS) | 0.50 (0.25 to 0.80) |" in text
     assert (
-        "killed, s | 0.1 | 0.5 (NATS) | 5.0 times better |\n"
+        "killed, s | 0.1 | 0.5 (NATS) | 5.00 (2.00 to 6.00) |\n"
         "| failover after the leader freezes, s | 2.5 | not compared |"
     ) in text
 
@@ -119,7 +119,7 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     assert f"| {many} | 600 | 400 | 200 | 1.50 |" in text
     assert page.section(page.read_records()["peers"]) in text
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
-    assert "1 in flight | 600 | 800 (PySyncObj) | 1.3 times worse |" in readme
+    assert "1 in flight | 600 | 800 (PySyncObj) | 0.75 (0.75 to 0.75) |" in readme
     assert page.read_records(tmp_path) == {"embedded": record}
 
 

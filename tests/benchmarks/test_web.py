@@ -20,7 +20,7 @@ def test_page_compares_with_both_peers_and_readme_with_the_better_one():
     assert text in page.replaced((page.ROOT / page.PAGE_NAME).read_text("utf-8"), "web", text)
     readme = page.headlines({"web": record})
     assert "bookmarks" not in text
-    assert "| 300 | 600 (PostgreSQL, asyncpg) | 2.0 times worse |" in readme
+    assert "| 300 | 600 (PostgreSQL, asyncpg) | 0.50 (0.50 to 0.50) |" in readme
 
 
 def test_bookmarks_have_labeled_rows_and_distant_replicas_have_their_own_table():
