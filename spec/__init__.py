@@ -1,1 +1,1 @@
-"""The specifications, and the checks of ``make proof``. See docs/consensus/proof.md."""
+"""The specifications, and the checks of ``make proof``. See docs/consensus/protocol.md."""

@@ -16,7 +16,7 @@ from paxos.upgrade import levels
 
 @contextmanager
 def earlier_release() -> Iterator[None]:
-    """Let nodes serve at their cluster file's feature level, and write no roster, like 0.6.0."""
+    """Let nodes serve at their cluster file's feature level, and write no roster."""
     plan = VersionActivator.plan
 
     def plan_from_level_6(activator: VersionActivator, *arguments: Any) -> None:

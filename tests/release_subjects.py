@@ -1,7 +1,7 @@
 """The jobs of ``make release``, each with a hash of the committed files that are its subject.
 
 ``.ci/release-jobs`` reruns a job when that hash changes. A hash, unlike a commit to compare with,
-survives a rebase and works in a shallow clone. docs/internals/releasing.md states the rule's limit.
+survives a rebase and works in a shallow clone. CONTRIBUTING.md states the rule's limit.
 """
 
 import hashlib

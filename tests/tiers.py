@@ -1,7 +1,7 @@
 """The option ``--tier``, which selects the tests of a Makefile target.
 
 A test's marks put it in exactly one group, and a tier runs some groups.
-docs/internals/test-suite.md says which mark to choose.
+"Test tiers" in CONTRIBUTING.md says which mark to choose.
 """
 
 import random

@@ -40,7 +40,7 @@ SNAPSHOT_VERSION_CALENDAR = 2
 """The format of snapshots whose header has a calendar time."""
 
 SNAPSHOT_VERSION_LEVEL_10 = 3
-"""The format of snapshots at feature level 10. It stops an earlier release, as for log records.
+"""The format of snapshots at feature level 10. It stops a node that lacks that level.
 
 It is format 2, except that the calendar time is ``_NO_CALENDAR`` if there is none yet.
 """

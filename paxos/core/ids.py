@@ -25,7 +25,7 @@ RequestNumber = int
 CLOSE_REQUEST: RequestNumber = 2**63 - 2
 """The number of the request that closes a session: the highest one that a Submit can have.
 
-Every release refuses it without applying a command, because it is beyond the session's window, and
+Every replica refuses it without applying a command, because it is beyond the session's window, and
 still discards the acknowledged results. A client can therefore send it at any feature level.
 """
 

@@ -6,6 +6,9 @@ So the window holds about what the cluster completes in a second.
 
 The window is measured in *rounds*. A round starts when commands are sent, and ends when the last
 of them has ended. What completed meanwhile, divided by the round's duration, is the throughput.
+
+A second connection for reads and lease renewals would also let them overtake bulk writes, but would
+double the connections and sessions.
 """
 
 from __future__ import annotations

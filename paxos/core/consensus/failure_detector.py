@@ -2,9 +2,8 @@
 
 Heartbeats share their thread with user code, and their connection with bulk data. So a node that
 misses them may still be working, and a node that sends them may still be a bad leader. Every rule
-that weighs such evidence is here, and is summarized under "When a leader stays" in
-``docs/consensus/protocol.md``. ``vote_timer`` and ``link_probe`` only measure, ``busy`` carries the
-evidence between nodes, and ``elector`` acts on the verdicts.
+that weighs such evidence is here. ``vote_timer`` and ``link_probe`` only measure, ``busy`` carries
+the evidence between nodes, and ``elector`` acts on the verdicts.
 
 An excuse is never a pre-vote, and never confirms a read, so this module affects only liveness.
 Times are in monotonic seconds, and each ``_FACTOR`` of a timeout counts election timeouts.
@@ -17,6 +16,30 @@ When too many disks are full, the leader serves reads only. It announces that it
 node that can decide slots takes over. Counting full disks as available voters would keep this
 leader in place even when other nodes could make progress. If this leader dies, no successor is
 elected until a phase-1 quorum has disk space for its promises.
+
+**How long a follower waits** before it campaigns. A *timeout* is the election timeout.
+
+- It waits one to two timeouts for the leader's next heartbeat.
+- If the leader is busy in user code, it waits one timeout, plus twice its own time in commands. So
+  a leader that hangs alone is replaced.
+- If a leader or candidate is in a long transfer, it waits four timeouts, or as long as it would
+  itself need to send 4 MiB to a quorum. So a leader with a bad link is replaced.
+- It waits to the end of that transfer if an election would not help: it has no quorum without that
+  node, or another node was just as slow in the last 120 timeouts.
+
+A long transfer means that the leader's link is bad, or that all links are slow. An election cures
+the first, but in the second case it sends the values twice more. So a follower first measures its
+own links to the other followers, and campaigns only if they are faster.
+
+**How long the leader waits** before it steps down:
+
+- It waits one timeout for any sign of life from a quorum.
+- It waits three timeouts for a pending slot or read, and 60 more while every quorum has a busy
+  voter. A transfer gets another second for each KiB, because a new leader would have to repeat it.
+- If its own disk is slow for three votes and four timeouts, and its peers are faster, it transfers
+  leadership.
+
+A node does not count its own stall against a peer, because it has read nothing meanwhile.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ cannot affect safety; see ``learn_from_watermark`` in ``spec/multipaxos.ivy``.
 A voter outside the thrifty quorum gets its Accepts in batches, in which the last one announces
 that the others are decided. It makes all its votes durable, but sends only those that the leader
 can still use. To the protocol, the others are lost.
+
+A read would have to wait for that pass. So an embedded node, a node with a connected client, and
+one with users' state machines learn at once.
 """
 
 from __future__ import annotations

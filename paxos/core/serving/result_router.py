@@ -2,6 +2,17 @@
 
 Results are collected while slots are applied, so that a client gets one message for each session,
 however many slots its commands were in.
+
+A follower that learns from the votes sends results too, under these rules:
+
+- It routes them by session and authenticated name, as the leader does. Otherwise another client
+  could read a session's results and denials.
+- It sends them only if its handshake has the leader's fingerprint of the commands' code and
+  constants, and if it may lead, so not with a less common Python version. Otherwise its client
+  could act on a result that the other replicas do not have. To compare the results themselves, it
+  would have to wait for the leader's, which is the delay that it is meant to save.
+- A client ignores a follower's report that a request was *not* applied, because the report may
+  concern another attempt.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ machines differ.
 
 From feature level 10 on, the name of a built-in state machine is followed by its limits; see
 ``paxos.core.serving.versions.HasLimits``.
+
+The log records when a state machine was added, because a marker in the user's code would have to
+stay forever, and a file beside the log would be missing on a new member.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 #!/bin/bash
 # `make platforms`: runs each scenario in a new sandbox.
-# docs/internals/test-suite.md says what that needs.
+# tests/harness.md says what that needs.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd) repository=$(git rev-parse --show-toplevel)
 cache=${CACHE:-$repository/build/platforms}

@@ -1,4 +1,9 @@
-"""The decision whether responses wait for confirmation."""
+"""The decision whether responses wait for confirmation.
+
+A new cluster's default follows from its bootstrap configuration. Setting it with a first command
+would be unreliable: that command could be lost in a failover, and would shift the session IDs. A
+smaller write quorum does not change the setting, because no guarantee should end as a side effect.
+"""
 
 from __future__ import annotations
 

@@ -32,6 +32,13 @@ A voter that is silent, or whose entry is corrupt or not yet durable, never coun
 slot. A slot that a quorum has accepted is thus never skipped.
 
 See Ongaro's dissertation, section 6.4.
+
+A read waits only for the slots whose vote the leader has shared, not for all slots in flight. So it
+waits no longer in a cluster whose followers do not count votes.
+
+A round contacts only the fastest quorum. If one of those voters falls silent, the next heartbeat to
+all confirms the read. The promise in a follower's request counts only for that request, because
+other reads may have arrived after it was sent.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ An age is the larger of the times that two clocks have counted. One is monotonic
 suspended time. The other is the wall clock, which alone shows that a virtual machine was paused. If
 the wall clock is merely set ahead, that costs one barrier. Leases must not use this rule, because
 such a step would end them early.
+
+The leader could instead send its time in every heartbeat. That would add overhead to every cluster,
+and would depend on two clocks.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ The peer that currently serves the download is the *helper*. Only the chunk at t
 accepted, so duplicate, late and unrelated chunks are ignored. If the helper disconnects or loses
 the snapshot, the download resumes at the same offset from another peer. The runtime verifies the
 contents against the snapshot's name.
+
+A download starts over if the next peer's snapshot has other bytes, as after a reworded error
+message. A transfer that stalls for ten election timeouts moves to another peer. Each new attempt
+doubles that timeout, so the transfer finishes even if all peers are slow.
 """
 
 from __future__ import annotations
@@ -138,7 +142,7 @@ class SnapshotFetcher:
         self._offset += len(chunk.data)
         self._fetched_bytes += len(chunk.data)
         self._record_transfer(now)
-        # After the last chunk, this request releases the pin of a helper that runs 0.6.0 or older.
+        # After the last chunk, this request asks for no data.
         return [StoreChunk(name, chunk.offset, chunk.data), *self._request_chunk(sender, now)]
 
     def handle_disconnected(
