@@ -49,6 +49,18 @@ class WebSocketTransport:
     """The transport for ``ws://host:port/path``, or for ``wss://`` if it has credentials.
 
     The path and any query are for reverse proxies, and are sent as written. A node accepts any.
+    Write each path as the proxy expects it, with any last slash, because redirects are not
+    followed. A client's URL may have a query, such as a token that the proxy checks. HTTP
+    authentication is not supported.
+
+    A client with a certificate trusts a proxy whose certificate is from the cluster's CA, or has a
+    name that ``tls_names`` maps to ``proxy``. A client without one trusts a publicly trusted
+    certificate for the host in the URL; set ``SSL_CERT_FILE`` to use other CAs. A node that
+    connects to another node trusts only a node, never a proxy.
+
+    With TLS passthrough (``stream`` in nginx), nodes see each client's own certificate. Clients
+    send the host name as SNI, so one port can route to several nodes. Nodes use ``X-Forwarded-For``
+    to log a client's address, never to authenticate it.
 
     Args:
         frame_bytes_max: The maximum size of a sent or received frame.

@@ -41,6 +41,25 @@ def bootstrap(target: Target) -> None:
     It needs the secret or an administrator's certificate, unless the nodes use plaintext. It waits
     up to --timeout for every node to start, and returns when the cluster has a leader. If a node
     already belongs to a cluster, it changes nothing.
+
+    It permits a new cluster only while every URL answers and is empty, and never once it has seen a
+    node with data. Nodes do not keep that permission, so a command that has timed out leaves
+    nothing pending. After --timeout, it exits with status 4, or with 3 if it had given permission.
+
+    Some empty nodes form a cluster without this command. They do if all have an archive and it is
+    empty, which shows that nothing was lost. They also do if every URL has a loopback address or
+    localhost, is unix:// or memory://, or belongs to your own transport, which this command cannot
+    reach. One embedded node without peers, or in development mode, starts as a program creates its
+    SQLite file. A single `paxos serve` at a public URL does need the command.
+
+    Only the spelling of a URL counts. tcp://db1:7001 needs the command even where db1 resolves to
+    127.0.1.1, so a DNS failure cannot change the rule.
+
+    With or without the command, nodes form no cluster while PAXOS_CLUSTER is set, or while members
+    of an older cluster still connect to their URLs. Nor do they while the archive has data or
+    cannot be read; to form an empty cluster anyway, start them without PAXOS_ARCHIVE. Their peer
+    lists must be equal too. But if A, B and C all list exactly A, B and C, they can form a cluster,
+    and a node D that lists all four then joins it.
     """
     formed = run(_bootstrap, target)
     if target.json:

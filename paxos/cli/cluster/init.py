@@ -38,8 +38,37 @@ EXAMPLES = [
     ),
 ]
 
+EPILOG = """
+Commands read the cluster file from --config or PAXOS_CONFIG, and reject replicas of another
+cluster. In Python, pass its path to open_client, or its path and a node ID to open_node. The file
+lists only the initial members. Once all of them are gone, use a file that `paxos member add` wrote.
 
-@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+Restart such a node only on failure, because a removed node exits with status 0. A node whose log is
+lost, corrupt or rolled back exits, and prints the command that replaces it. A node on a copied
+directory exits until you confirm the move with `paxos member update`. PAXOS_ARCHIVE works as with a
+peer list, but PAXOS_RESTORE does not: use `paxos restore`.
+
+With --http, the monitoring port of a restored or added node moves with its node port: 7001 with
+9101 becomes 7004 with 9104. A replacement at the same URL keeps the old address.
+
+With --secure, node N needs tls/node-N.pem, tls/authority.pem and tls/revoked.txt; copy them again
+after a renewal. A new node gets a certificate if you add it on the machine that has authority.key.
+Otherwise, issue one there with `paxos cert issue`. A command with --endpoints and tls:// URLs still
+takes its certificate from the file in PAXOS_CONFIG. A restored cluster gets a new CA.
+
+A running cluster can switch to a peer list one node at a time, without downtime:
+
+1. Give each node a directory of its own, with its cluster.toml and its node-N, as --host does.
+
+2. In a secure cluster, run `paxos cert issue node any DIR`. Give every node DIR/tls/node-any.pem as
+--tls-cert, and its revoked.txt as --tls-revoked.
+
+3. Restart each node with --data set to that directory, and with --url, --peers and --cluster. You
+can still start it with --config and --node, but it then never replaces itself.
+"""
+
+
+@click.command(cls=CommandWithExamples, examples=EXAMPLES, epilog=EPILOG)
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 @click.option(
     "--replicas",
@@ -82,13 +111,15 @@ def init(
     """Create a cluster file, as an alternative to a peer list.
 
     Most clusters do not need this command: replicas that start with `paxos serve --peers` form a
-    cluster, and replace lost data automatically.
+    cluster, and replace lost data automatically. The nodes of a cluster file neither join nor
+    replace themselves. Use `paxos member add` and `paxos member replace` for that.
 
     Writes the cluster file DIR/cluster.toml, and creates a data directory for each node next to it.
-    DIR must be empty or not exist.
+    DIR must be empty or not exist. With --host, move each machine-N directory to its machine; the
+    remaining files are for the administrator.
 
     A data directory contains its node's identity. To move a node to another machine, stop it and
-    move the directory. Never copy it.
+    move the directory. Never copy it, because starting a second copy of a node can lose data.
     """
     from paxos import cluster
     from paxos.cluster.machines import DEFAULT_MACHINES

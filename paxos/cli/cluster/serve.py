@@ -79,6 +79,31 @@ EXAMPLES = [
     ("run node 1 of a cluster file", "paxos serve --config c/cluster.toml --node 1"),
 ]
 
+EPILOG = """
+Lost disks: a node that replaces itself keeps a bad log as node-N.old, in case you need it for
+`paxos recover`. Delete that once the cluster is healthy. If the node already has two of them, it
+stops, because its disk is probably faulty. If a lost disk comes back after its node was replaced,
+the node on that disk joins under a new ID. A permanent learner that loses its disk comes back as a
+new node, which may become a voter. So does a removed node whose directory you empty.
+
+A running node may discover that another node has replaced it, or that its directory was rolled
+back, for example to a disk snapshot. This command then rejoins by itself. An embedded node fails
+with a StorageError, and rejoins when you restart the application.
+
+Late volumes: if a volume is mounted after its node has started, a node that is still waiting uses
+the volume. A node that is already serving stops, and uses it at its next start.
+
+Wrong peer lists: an empty node joins a cluster only if that cluster has a member at the node's URL,
+or if the peer list includes a majority of its voters. If a running node's list has a node of
+another cluster, the node logs an error, and `paxos status --check` and `paxos doctor` fail. If half
+of its peers are in another cluster, /readyz fails too.
+
+A node whose URL is in no peer list, not even its own, waits, because it may be a test that
+inherited PAXOS_PEERS. Two such nodes that run at once are treated as a scale-up: they join as
+learners after 15 s, and become voters 60 s later. To keep test nodes out of the cluster, pass
+peers=() to open_node.
+"""
+
 
 def log_options[F: Callable[..., Any]](command: F) -> F:
     """Add ``--log-format`` and ``--log-level`` to a long-running command."""
@@ -106,7 +131,7 @@ def _parse_assignments(_context: object, _option: object, texts: tuple[str, ...]
     return {key.strip(): value.strip() for key, _, value in parts}
 
 
-@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES, epilog=EPILOG)
 @click.option(
     "--data",
     metavar="DIR",

@@ -126,13 +126,16 @@ def add(
 ) -> None:
     """Add nodes to the cluster.
 
-    A new node joins as a learner, catches up, and is then promoted to voter. The command creates
-    DIR with the node's cluster.toml and data directory, and prints the command that starts the
-    node. Move DIR to the new machine and start the node there. Alternatively, run `paxos member
-    add` on that machine, with a copy of any member's cluster.toml.
+    A new node joins as a learner, catches up, and is then promoted to voter. The command needs a
+    cluster file, such as any member's cluster.toml. It creates DIR with the node's cluster.toml and
+    data directory, and prints the command that starts the node. Move DIR to the new machine before
+    its first start. Alternatively, run the command on that machine.
 
     The command returns when the node has caught up and is a voter. With --as learner, it returns as
-    soon as the node has joined. A witness stores no state and cannot be promoted.
+    soon as the node has joined.
+
+    A witness votes, but stores no state and never leads. A node cannot change between voter and
+    witness. The full voters must be able to form a phase-2 quorum without the witnesses.
 
     If the command is interrupted, run it again with the same DIR to resume.
     """
@@ -204,6 +207,12 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
     The nodes are first demoted to learners, then removed. If one is the leader, it transfers
     leadership. The nodes to remove can be down, as long as the rest of the cluster is running.
     Their data can be deleted when the command returns.
+
+    With your own state machines, the removal of a voter also waits for a snapshot, so that no
+    restart needs that voter to confirm results. For a large state, raise --timeout.
+
+    A removed `paxos serve` exits within seconds or, if it was offline, when it reconnects. If it
+    cannot reach any member, stop it yourself. A program that embeds the node keeps running.
     """
     run_membership_change(
         target,
@@ -295,7 +304,19 @@ def update(
 
     To move a node, stop it, move its data directory, run this command with --url, and restart the
     node with `paxos serve --url URL`. For a node with a peer list, give its own cluster.toml as
-    --config. The command then needs no quorum, so all nodes can move at once.
+    --config. The command then writes the confirmation into that directory and needs no quorum, so
+    all nodes can move at once. If a majority is running, you can also confirm a new URL from any
+    host, with --endpoints. To correct a wrong URL, run the command again.
+
+    To confirm a move to another disk, give --config and the node's unchanged URL. A rename within a
+    file system needs no confirmation. Neither does an edge, or a cluster of one.
+
+    Never confirm a backup, or a copy of a running node: it lacks the node's latest votes. A node
+    refuses the confirmation if it finds that its original is running.
+
+    The original directory must never vote again. If it is still at its path, the command checks
+    that the copy is current, and makes the original count as a copy. Otherwise, delete the original
+    yourself: for example on the previous host, or below the new disk's mount point.
     """
     if url is None and priority is None and part is None:
         raise click.UsageError("nothing to change: give --url, --priority or --as learner")
@@ -351,6 +372,13 @@ def quorums(target: Target, *, quorums: QuorumChoice) -> None:
     Every phase-1 quorum must intersect every phase-2 quorum; otherwise the change is refused. A
     smaller phase-2 quorum makes writes faster, but more voters must then be available to elect a
     leader.
+
+    A smaller phase-2 quorum is also less durable, because an acknowledged write is guaranteed to be
+    on only that many disks. With --phase2 1, the loss of one disk can lose acknowledged writes.
+
+    Without majority quorums, every membership change must state the new quorums. The results of
+    your own state machines still wait for a majority, unless the cluster confirms results only
+    around deployments.
     """
     if quorums == plans.KEEP_QUORUMS:
         raise click.UsageError("specify the quorums: --majority, sizes or sets")
