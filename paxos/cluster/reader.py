@@ -324,7 +324,7 @@ def check_url(value: object) -> str:
     if not parts.hostname or not (port or (is_websocket and port is None)):
         raise ValueError(f"it needs a host and a port from 1 to 65535: {hint}")
     if is_websocket and parts.query:
-        # Nodes store it, and release 1.0.0 could neither dial it nor open such a directory.
+        # Nodes store it, and one of release 1.0.0 can neither dial it nor open such a directory.
         raise ValueError("a node's URL may have a path, but no query: route by the path instead")
     has_path = parts.path not in ("", "/") and not is_websocket
     if has_path or parts.query or parts.fragment or parts.username:

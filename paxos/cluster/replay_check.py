@@ -9,9 +9,7 @@ The check only reads the directory, and runs only when a schema has changed. It 
 before a state machine's first activation entry. From that entry on, the log itself says which
 commands were accepted; see ``paxos.core.serving.versions``.
 
-The file also has the findings of the determinism scan that the node has accepted. Release 0.8.0
-takes them for a machine that it does not run, and drops them. That is why they are in this file:
-after a downgrade, they would not describe the code that has run since.
+The file also has the findings of the determinism scan that the node has accepted.
 """
 
 from __future__ import annotations
@@ -103,7 +101,7 @@ def is_new_machine(directory: Path, machine: str, has_joined: bool) -> bool:
     """
     if previous := _read_schemas(directory):
         return machine not in previous
-    # This is the node's first start, its data was restored, or an early release wrote it.
+    # This is the node's first start, its data was restored, or no schemas were recorded.
     loaded = read_directory(directory).loaded
     entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
     return not (has_joined or loaded.snapshot is not None or entries)

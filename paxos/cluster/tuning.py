@@ -1,8 +1,8 @@
 """Tuning keys from arguments, flags and variables, which override those of ``cluster.toml``.
 
 An invalid argument or flag is an error. An invalid variable is only ignored and reported, because
-releases up to 0.9.0 did not read it, and a member must keep starting after an upgrade or a bad
-deployment. A new node refuses it with ``Tuning.require_valid``.
+a member must keep starting after an upgrade or a bad deployment. A new node refuses it with
+``Tuning.require_valid``.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ def setting[T](
         kind: The kind of value, or the strings that are allowed.
         comment: The description in Markdown, for the manual and for the comment in the file.
         omit_default: Whether the default is written as a comment. Every new setting needs this, so
-            that earlier releases can still read the file.
+            that a node can still read the file after a downgrade.
         secret: Whether the value is kept out of ``repr``, error messages and the status.
     """
     metadata = {"kind": kind, "comment": comment, "omit_default": omit_default, "secret": secret}

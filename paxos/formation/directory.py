@@ -449,7 +449,7 @@ class NodeDirectory:
             latest = self._files.read_configuration(self.file, node)
             member = latest and latest.member(node)
             if stored is None and member and member.url:
-                home = Home(member.url)  # an earlier release moved it
+                home = Home(member.url)  # it may have moved without writing a home file
             if latest and latest.nodes == (node,) and len(placement.peers) == 1:
                 home = Home(placement.url, is_moving=True)  # it has no cluster to disturb
         is_restored = (stored is None or stored.is_restored) and len(self.file.entries) == 1

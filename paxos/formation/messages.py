@@ -60,7 +60,7 @@ class Candidate(NamedTuple):
         record: The cluster that it is bound to for good, or None while it is undecided.
         was_member: Whether its directory was a member's. It may then only replace a member.
         is_successor: Whether it replaces a voter, rather than adding to the cluster.
-        url: The URL at which it drew its incarnation. Release 0.7.0 stored none.
+        url: The URL at which it drew its incarnation, or "" if its file has none.
         uses_tls: Whether it has listened with TLS.
         file_id: The ID of the file that this was written to, or "". A copy of the file has another.
     """
@@ -287,7 +287,7 @@ def decode_candidate(data: str) -> Candidate:
             _validate_field(fields["incarnation"], int),
             None if record is None else _decode_record(record),
             _validate_field(fields["was_member"], bool),
-            # In release 0.7.0, every bound node took the vote of a voter without a URL.
+            # Without this field, every bound node takes the vote of a voter without a URL.
             _validate_field(fields.get("is_successor", record is not None), bool),
             _validate_field(fields.get("url", ""), str),
             _validate_field(fields.get("uses_tls", False), bool),

@@ -57,9 +57,9 @@ class Placement(NamedTuple):
         """Return the URL at which to dial a member that the cluster has recorded at this URL.
 
         The peer list's spelling wins, so that a new token in a query takes effect at a restart.
-        But a record in normalized form stays in force. Release 1.0.0 recorded every URL like that,
-        its nodes listen there, and a transport may take another spelling for another address. A
-        normalized entry in the list does not win either: the record has what the entry lacks.
+        But a record in normalized form stays in force. The member may listen at that spelling, and
+        a transport may take another spelling for another address. A normalized entry in the list
+        does not win either: the record has what the entry lacks.
         """
         scheme, separator, rest = recorded_url.partition("://")
         if rest != address(recorded_url):

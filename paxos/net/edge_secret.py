@@ -3,7 +3,7 @@
 A node can thus tell ``paxos fleet`` which edges are connected, without a write. Each edge process
 draws a secret, and sends it only in its handshakes. Its report and the nodes' status have only the
 secret's digest, the *connection ID*. So a client that reads the ID cannot claim it, and only a
-client that may write the site's report can replace it. Nodes up to release 1.1.0 ignore the item.
+client that may write the site's report can replace it. A node of release 1.1.0 ignores the item.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 The gateway presents its own certificate, and names the caller in the connection's first frame. Two
 independent checks limit this. Here, the certificate must have the role ``gateway``, and the name
 must be a client's. In ``paxos.core.acl``, each request needs an ``impersonate`` grant.
-
-Earlier releases refuse both the role and the frame, which is not a handshake.
 """
 
 from __future__ import annotations
