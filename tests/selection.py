@@ -49,7 +49,7 @@ OTHER_SUBJECTS = {
         "paxos/typed.py",
         "paxos/support/name_clash.py",
     ),
-    "tests/evolution": ("paxos/replay", "statemachines/typed", "docs/reference/code-checks.md"),
+    "tests/evolution": ("paxos/replay", "statemachines/typed"),
     "tests/formation": ("paxos/peer_node.py", "jepsen_like/formation_sim"),
     "tests/fuzz": ("paxos/codec", "paxos/input", "paxos/gateway"),
     "tests/gateway": ("statemachines/edge_config",),

@@ -67,7 +67,7 @@ class DevelopmentDirectory:
         self._files = files
         self.path = path
         names = [name for name in files.names() if not _is_no_data(name)]
-        if STAMP_FILE in names:  # an earlier release ignores the stamp, and may have run here
+        if STAMP_FILE in names:  # a node that ignores the stamp may have left its own data here
             names = [name for name in names if name in (FILE_NAME, CANDIDATE_FILE)]
         if names:
             raise ConfigurationInvalid(

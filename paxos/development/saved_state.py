@@ -114,10 +114,10 @@ def encode_state(state: SavedState) -> Iterator[bytes]:
     """Yield the contents of a state file."""
     assert state.head is not None
     later = asdict(state.notes)
-    # Release 0.10.0, which another branch may use, reads one chunk and accepts only these fields.
+    # Another branch may use a library that reads one chunk, and accepts only these fields in it.
     first = {name: later.pop(name) for name in ("cluster", "incarnation", "migrated_to")}
     notes = [SnapshotPart(_NOTES_SECTION, json.dumps(each).encode()) for each in (first, later)]
-    # That release would ignore ``drops_tasks``, and run them. It refuses a snapshot of level 12.
+    # Such a reader would ignore ``drops_tasks``, and run them. It refuses a snapshot of level 12.
     head = _raise_to_level_12(state.head) if state.notes.drops_tasks else state.head
     return encode(Snapshot(head, lambda: chain(state.parts(), notes)))
 

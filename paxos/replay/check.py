@@ -129,9 +129,8 @@ def _require_latest_run(history: History, machines: Mapping[str, StateMachine]) 
     run = history.record.run
     if run is None:
         raise NothingToReplay(
-            f"{history.directory} has no readable {RESULTS_FILE_NAME}. A node writes it from"
-            " release"
-            " 0.5.0 on, if it runs a state machine that is not built in and is not a witness."
+            f"{history.directory} has no readable {RESULTS_FILE_NAME}. A node writes it"
+            " if it runs a state machine that is not built in, and is not a witness."
             " Copy the whole data directory of such a node"
         )
     if missing := [name for name in run.app_machines if name not in machines]:

@@ -5,7 +5,6 @@ fsynced at a node's start and stop, and when the code changes. It says which cod
 those files may lack; see ``paxos.core.serving.confirmation.power_loss``.
 
 It is one record within one disk sector, which is overwritten in place, so it works on a full disk.
-Earlier releases ignore it.
 """
 
 from __future__ import annotations

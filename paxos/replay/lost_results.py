@@ -69,7 +69,7 @@ class LostResults:
         self._previous_run = 0 if record.run is None else record.run.number
         self._previous = previous = self._file.read()
         if previous and self._previous_run not in (0, previous.run, previous.previous_run):
-            self._previous = previous = None  # an earlier release has run since, and ignored it
+            self._previous = previous = None  # a later run has not updated the file
         self._current: CodeRecord | None = None  # as last written by this run
         self._end: Slot = 0  # results up to this slot may be lost
         if previous is not None:

@@ -12,7 +12,7 @@ msgpack array whose first item is the frame's kind:
 - ``RESULTS_FRAME``: a slot, the checksum of its value, and its result pieces after
   ``truncate_result``.
 - ``STATE_FRAME``: a slot, and the digest of each state machine after that slot. For slot 0, it
-  holds the run's Python version instead, because earlier releases stop at a frame of a new kind.
+  holds the run's Python version instead, because a reader stops at a frame of an unknown kind.
 - ``TRUSTED_FRAME``: the slots through which the run's results and states are trusted. The last one
   wins.
 
@@ -134,8 +134,8 @@ class ResultsRecord:
         entries: ``trusted``, and all entries of the latest run.
         valid_bytes: The length of the readable start of the current file.
         last_rotated_slot: The highest slot in the previous file.
-        python_versions: The highest slot that was recorded on each Python version. Empty for
-            releases before 0.7.0.
+        python_versions: The highest slot that was recorded on each Python version. Empty if
+            the record names no version.
     """
 
     run: NodeRun | None = None

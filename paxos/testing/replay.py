@@ -31,6 +31,34 @@ def check_replay(
 ) -> ReplayReport:
     """Replay a node's log, compare results and states with the recorded ones, and run migrations.
 
+    A command passes if it returns the same result, stores the same data and enqueues the same
+    tasks. It must also add keys to a dictionary or ``SortedMap`` in the same order as before. Like
+    an upgrade test, the check warns if a migration leaves a field at its default everywhere, or
+    shrinks a collection. Nested collections are added up: all ``lines`` of all ``orders`` count as
+    one.
+
+    The check has these limits:
+
+    - It sees only the commands that are still in the log. For example, it finds a broken check for
+      duplicates only if the log contains a rejected duplicate.
+    - It does not compare queries, or the text of a ``CommandFailed``.
+    - Only a ``typed.State`` has a checksum of each command's changes. For any other state, a node
+      records a checksum of the whole: at a clean shutdown, and about once a second while the state
+      is at most 128 KiB. After a crash with a larger state, only results are compared.
+    - A power failure, unlike SIGKILL, can lose the last recorded results.
+
+    **At startup**, a node makes the same check. It enforces the results that it was free to send:
+    confirmed ones, and all of them while confirmation was inactive. So faulty code that was
+    outvoted does not keep the correct code from starting. It enforces a checksum of the whole state
+    once the run that recorded it has lasted a minute. In a new cluster, a node that has voted on
+    every command does so at once.
+
+    For a ``typed.State`` on the default storage, that check is part of the node's own replay, and
+    only a node that was killed needs a copy of the state. In all other cases, the node replays its
+    log twice, which roughly doubles its startup time. In between, it resets a hand-written machine
+    with ``restore``. So it refuses to start if ``restore`` keeps a part of the old state, or if
+    ``snapshot`` depends on the order of a set.
+
     Args:
         directory: A node's data directory, or a copy of it. It is only read.
         machines: The state machines by name, as factories or new instances. The built-in ones can
@@ -54,6 +82,6 @@ def check_replay(
         raise WrongIdentity(f"{directory} holds several nodes; name one, such as {log}")
     report = check_data_directory(log, instances)
     for text in report.warnings:
-        # Not ``warn``: with warnings as errors, a test of an earlier release would start to fail.
+        # Not ``warn``: these are guesses, and must not fail a test that has warnings as errors.
         warnings.showwarning(UserWarning(text), UserWarning, str(log), 0)
     return report

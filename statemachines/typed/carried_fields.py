@@ -29,6 +29,20 @@ def carry_over[S](old: object, cls: type[S], *, without: Collection[str] = ()) -
     gets its default. A dictionary of changed records is converted as by ``convert_each``, so do not
     read it afterwards. Assign the new fields, and those in ``without``, to the result.
 
+    Stored records omit the values that equal their defaults, so changing a default needs this
+    migration, just as removing a field does. Describe the deployed state in old classes, and pass
+    their machine as ``previous=``:
+
+    - An old class must have its fields in the deployed order. A subclass of the new class adds its
+      fields at the end, so if the removed field was not the last, copy that one class instead.
+    - A command that takes the record as a field needs an old class too. If you change a default of
+      that record, also rename the new command, because clients omit defaults. Clients can use it
+      only after the switch.
+    - ``__removed_fields__ = ("icon",)`` in the new class lets a client read a result that still has
+      the field: one from before the switch, or from a retried idempotency key. Without it, the call
+      raises ``AnswerInvalid``. It does not work in a union of several records.
+    - A client with the old classes needs a default for the removed field.
+
     Args:
         old: The old state.
         cls: The class of the new state.

@@ -33,6 +33,19 @@ class CursorLost(PaxosError):
     """The changes after a cursor are gone, or it is not in this cluster's history.
 
     Nothing was skipped. Start again with ``after=None``, which yields a ``reset`` and a new copy.
+
+    The causes are:
+
+    - The consumer is further behind than the ``feed_bytes`` of ``Machine`` reach.
+    - The cluster was restored to a slot before the cursor. An earlier cursor continues, and gets
+      what ``skip_numbers`` has changed.
+    - Data was purged. Earlier changes leave the disk at once, and memory after a minute. A consumer
+      that has read them by then keeps its place.
+    - The machine is of a subclass of ``Machine``. Its snapshots omit the changes, because a
+      subclass may have its own format. So a replica that restarts has only those since its
+      snapshot.
+    - A replica could not record a change. It logs a warning and drops its buffer. The command is
+      not affected.
     """
 
 

@@ -45,6 +45,15 @@ def convert_each[K, Old, New](
     field then holds ``{key: function(value) for key, value in items.items()}``. Unlike that
     comprehension, this does almost all its work before writes pause.
 
+    Each node converts the records in the background, and keeps the results, so it needs memory for
+    both versions of the dictionary. At the switch, it converts only the records that have changed
+    since, and copies the rest.
+
+    The field must have the same type of key. To drop or add records, do that in the old dictionary
+    before the call. If the migration or the function uses a shared object, such as a cache or a
+    metric, writes wait for the whole conversion, unless you pass ``background_rehearsal=True`` to
+    ``Machine``.
+
     Args:
         items: A dictionary that is a field of the old state.
         function: Returns the new value for an old one, which it may change and return. It must

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import shutil
 import sys
@@ -14,7 +15,6 @@ import trio
 import paxos
 from paxos import typed
 from paxos.testing.replay import ReplayDiffers, check_replay
-from tests.docs.pages import ROOT
 from tests.evolution import shop
 from tests.evolution.deployments import MACHINE, STATE, VERSION_2, deploy
 from tests.evolution.rollout import (
@@ -29,7 +29,7 @@ from tests.evolution.rollout import (
 
 
 class Edit(NamedTuple):
-    """A row of the table in the manual. ``message`` is empty if the edit works."""
+    """An edit in the docstring of ``typed.Machine``. ``message`` is empty if the edit works."""
 
     title: str
     scenario: Callable[[Rollout, Edit], Awaitable[None]]
@@ -306,11 +306,10 @@ def test_code_change_rolled_out_under_load_keeps_every_acknowledged_write(
     trio.run(main)
 
 
-def test_manual_lists_each_code_change_with_its_outcome() -> None:
-    page = (ROOT / "docs/reference/code-checks.md").read_text(encoding="utf-8")
-    section = page.partition("\n## What each edit does\n")[2].partition("\n## ")[0]
-    rows = [line.split(" | ")[:2] for line in section.splitlines() if line.startswith("| ")]
-    assert rows[1:] == [
-        [f"| {edit.title}", f"refused: `{edit.message}`" if edit.message else "works"]
+def test_reference_lists_each_code_change_with_its_outcome() -> None:
+    edits = inspect.getdoc(typed.Machine).partition("**Edits under load.**")[2].split("\n\n")[1]
+    assert [" ".join(item.split()) for item in re.split(r"\n(?=- )", edits)] == [
+        f"- {edit.title.capitalize()}: "
+        + (f"refused with ``{edit.message}``." if edit.message else "works.")
         for edit in EDITS
     ]

@@ -1,4 +1,4 @@
-"""``paxos inspect --export``: a state as an SQLite file; see ``docs/develop/your-data.md``."""
+"""``paxos inspect --export``: a state as an SQLite file; its ``--help`` gives the format."""
 
 from __future__ import annotations
 

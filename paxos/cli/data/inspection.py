@@ -90,7 +90,35 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+EXPORT_FORMAT = """\
+The file of --export appears only when it is complete, never replaces another, and is readable only
+by you. After kill -9, delete the hidden file .FILE.*.tmp.
+
+Tables: A dictionary of records of one class has the column `key`, and a column for each field. Any
+other dictionary has `key` and `value`, and so has a list, tuple, deque or set, with positions from
+0 as the keys. All other fields are columns of the table `_state`. The table `_export` has the state
+machine's name and the slot. The configuration store is the table `entries`. Indexes, idempotency
+keys and tasks are not exported.
+
+Names: SQL ignores case, so of `id` and `ID`, the second becomes `ID_`. If a record has a field
+`key`, the dictionary's key is in `key_`. A table whose name begins with `sqlite_` gets a leading
+underscore.
+
+Values: Numbers and booleans are INTEGER or REAL, but NaN and an integer beyond 64 bits are text. A
+column has no declared type if that would alter a value. Bytes, and a string with a lone surrogate,
+are a BLOB. A Decimal, and a timedelta in seconds, is exact text: sort it with CAST(price AS REAL),
+and add it with decimal_sum(price) in the sqlite3 shell. Dates and times are ISO 8601 text with the
+UTC offset, and the time zone of `due` is in `due_zone`. An enum is its member's name. Records,
+collections, Any, and unions other than `X | None` are JSON text.
+
+JSON: A dictionary is an object if its keys are text, and otherwise an array of pairs. Bytes are
+Base64, an infinity is text, and a time zone is a suffix such as [Europe/Berlin]. In a union or Any,
+a value that JSON lacks names its class: {"$type":"Card","last4":"0042"} for a record, and
+{"$type":"Decimal","value":"1.50"} for any other.
+"""
+
+
+@click.command(cls=CommandWithExamples, examples=EXAMPLES, epilog=EXPORT_FORMAT)
 @click.argument("source", metavar="[SOURCE]", type=click.Path(), required=False)
 @click.option("--since", metavar="TIME", help="Print the commands from this time or slot on.")
 @click.option("--until", metavar="TIME", help="Print the commands up to this time or slot.")
@@ -98,7 +126,12 @@ EXAMPLES = [
     "--state", metavar="NAME", help="Instead, print this state machine's state at --until."
 )
 @click.option("--field", metavar="NAME", help="With --state: print only this field.")
-@click.option("--key", metavar="KEY", help="With --field: print only the record with this key.")
+@click.option(
+    "--key",
+    metavar="KEY",
+    help="With --field: print only the record with this key, or exit with status 1. Examples are "
+    "7, 2026-01-05, '[\"eu\",7]' for a tuple, and '\"7\"' for text where keys can also be numbers.",
+)
 @click.option(
     "--export",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -133,11 +166,13 @@ def inspect(
 
     Without SOURCE, --state prints the current state of the running cluster, with every write that
     was acknowledged before the command started. Like a backup, it needs an administrator. A
-    terminal shows a summary. A pipe, a file and --json get all of it, as JSON.
+    terminal, also that of `ssh -t`, shows a summary. A pipe, a file and --json get all of it, as
+    JSON.
 
     With --since or --until, the command prints each command with its slot, time, caller and
     outcome. With --state, --field, --key and --since, it prints only those that changed that
-    record. A time is written like 2026-11-21T14:02:59+01:00.
+    record, and a terminal shows the last 20. A change from 1 to 1.0 or true counts. A time is
+    written like 2026-11-21T14:02:59+01:00.
 
     Otherwise, it prints the times that an archive can restore, or validates the write-ahead log
     (WAL) of a data directory. It only reads, so it is safe while the node runs, although the latest

@@ -36,7 +36,7 @@ LEVEL_10_KINDS = {
     "text": "a URL, path or IP address",
     "secret": "a secret",
 }
-"""The kinds that release 0.8.0 does not know, and their names in errors."""
+"""The kinds that need feature level 10, and their names in errors."""
 
 _WIRE_TYPES: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("items", "tuple", "set", "map", "flags"), (tuple,)),

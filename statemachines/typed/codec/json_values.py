@@ -1,7 +1,7 @@
 """Serializers for JSON values: ``Any``, ``TypedDict``, and the dictionaries and unions of those.
 
-Their plain data is the value itself, with tuples for lists. Tasks of release 0.8.0 are stored in
-this form, so it cannot change.
+Their plain data is the value itself, with tuples for lists. Stored tasks have their
+arguments in this form, so it cannot change.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ constructors cannot change a field (see ``records``), and a rejection includes i
 A client does not know the cluster's level, so its fields have UTC offsets, which every release can
 decode. If a request or its result can hold a ``datetime``, the marker's value is the text of
 ``zones.split_zones``. Replicas ignore it below feature level 10. It also says that the sender can
-decode zones: the result for a client of release 0.8.0 has only offsets.
+decode zones: the result of a request without it has only offsets.
 """
 
 from __future__ import annotations
@@ -97,11 +97,32 @@ class Command(_Request, Generic[S, R]):
     """A command that changes a state ``S`` and returns an ``R``. Subclass as a frozen dataclass.
 
     The log stores the class's name. To rename the class, keep the old name as its wire name:
-    ``class AddStock(Command[Inventory, int], name="Restock")``.
+    ``class AddStock(Command[Inventory, int], name="Restock")``. A subclass does not inherit it.
 
     In a cluster with ACLs, a command requires ``write`` permission on the whole state machine. To
     require other permissions, define ``needs(self, state)``, which returns or yields
     ``paxos.RequiredPermission`` and ``paxos.Ownership`` values.
+
+    **Validation.** The client raises ``RequestInvalid`` and sends nothing if a field has the wrong
+    type, or the request is too large. A collection may have 10,000 items. The whole request may
+    have 250,000 collections and records, and 2,500,000 items, because every replica must create
+    them.
+
+    A value arrives exactly as it was created. If ``__post_init__`` converts euros to cents, the
+    replica does not convert the amount again, but an exception from it there still rejects the
+    request. ``__post_init__`` does not get the version, so check a limit that may change in
+    ``apply``. To raise a limit that is in ``__post_init__``, move the check to ``apply``, raise the
+    same exception there, and branch on ``at.version``.
+
+    The validators of a pydantic model in a field run only where you create the model, which is the
+    client. Repeat important checks in ``apply``, so that they also hold for a client with other
+    code.
+
+    **Defaults.** A field's ``default_factory`` runs in the client, so ``uuid4`` is a safe one. If
+    the classes of a client and a replica differ, the receiver of a request or result gets the
+    sender's default. It ignores a field that only the sender has, as long as that field is at its
+    default. Otherwise ignoring it would lose data, so a request raises ``RequestNotKnown``. A
+    result raises ``AnswerInvalid``, unless its class lists the field in ``__removed_fields__``.
     """
 
     @abstractmethod
@@ -110,6 +131,36 @@ class Command(_Request, Generic[S, R]):
 
         This method must be deterministic. Use only the state, the command's fields and ``at``. Do
         not depend on a clock, randomness or the iteration order of a set that the method builds.
+
+        **Exception handlers.** ``KeyboardInterrupt``, a signal handler's ``SystemExit`` and
+        ``MemoryError`` reach only one replica, which must stop. If the command catches one and goes
+        on, that replica diverges. So the determinism scan logs a warning about a handler or a
+        ``contextlib.suppress`` that swallows one, and about ``return`` in a ``finally`` block. That
+        check needs source files, and does not stop a node. It does not report ``except Exception``,
+        which catches ``MemoryError`` too. Around a large allocation, name the errors that you
+        expect.
+
+        **Recursion** has a fixed limit of about 890 frames, so that all replicas raise
+        ``RecursionError`` at the same depth. Do not call ``sys.setrecursionlimit`` while a command
+        runs. Queries run under your program's own limit.
+
+        **Module-level constants** are safe to store. If a command stores ``EMPTY = []`` and appends
+        to it, the state keeps the item, and the library empties ``EMPTY`` again. The same holds for
+        the default in ``carts.get(user, EMPTY)``. After a failed command, it also holds for a
+        constant in a variable, and for a constant record of a class that the state holds. A plain
+        container or record that commands only read is never touched. This protection has limits,
+        which a copy such as ``list(EMPTY)`` avoids:
+
+        - Any other change of a constant stays, and replicas can then diverge. An example is a
+          rejection after appending to ``Cart(items=NO_ITEMS).items``. The node logs a warning.
+        - If a command passes a constant on, such as to a record or a library, a change by another
+          thread during that command is undone too. The inner containers of a shallow copy count as
+          passed on. So do a container such as a ``defaultdict``, and all constants of code without
+          source files.
+        - Before each command, the library copies about 5,000 items of defaults and records, 5,000
+          of constants in variables, and 1,000 of other constants. Beyond that, a constant is
+          protected only if the command stores it or visibly changes it, as in
+          ``cart.append(item)``. It then gets back the content that it had at the first command.
         """
 
 
@@ -126,7 +177,20 @@ class Query(_Request, Generic[S, R]):
 
     @abstractmethod
     def answer(self, state: S, /) -> R:
-        """Read the state without changing it. To reject the query, raise ``CommandFailed``."""
+        """Read the state without changing it. To reject the query, raise ``CommandFailed``.
+
+        While a migration is pending, an upgraded node refuses a query that reads a new field,
+        because the field is not filled yet. To answer anyway, add a keyword parameter ``version``,
+        which gets the version in force. Its default matters only in unit tests.
+
+        - A new field of a nested dataclass counts too, and so does returning that whole dataclass,
+          even if the migration does not fill the field. If a ``TypedDict`` has a new key, any use
+          of that dictionary counts.
+        - Queries normally go to the leader, so they are refused from the leader's upgrade until the
+          switch. With follower reads, a retry can still reach a node with the old code.
+        - The client retries, and raises ``RequestRefused`` at its timeout. A read with ``max_age``
+          or ``level="local"`` raises it at once. A watch waits for the switch.
+        """
 
 
 class Watch(_Request, Generic[S, R]):

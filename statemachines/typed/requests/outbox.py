@@ -75,7 +75,7 @@ def _with_derived_id(kind: str, entry: Entry, counts: Counter[str], at: Stamp) -
     """Give a task an ID that depends on the stamp, so a resent command gives it the same one.
 
     Each kind is counted separately, so code that adds a task of another kind changes no ID. The ID
-    is an option and not a field, because a worker of release 0.9.0 could not decode another field.
+    is an option and not a field, because workers decode an entry with a fixed number of fields.
     """
     counts[kind] += 1
     bits = at._derive(f"task {kind} {counts[kind]}").to_bytes(16)

@@ -65,7 +65,7 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
 
 
 def _with_offsets(attributes: dict[str, Any]) -> Any:
-    """Return attributes that a client of release 0.8.0 can decode, with their zones apart."""
+    """Return attributes with UTC offsets, which every client decodes, and their zones apart."""
     with suppress(ZoneError):  # the rejection must still arrive
         plain, zones = split_zones(attributes)
         if zones and not old_values():

@@ -43,7 +43,7 @@ from statemachines.typed.values.zones import ZoneError, split_zones, without_zon
 CHUNK_BYTES_MAX = 16 * 1024
 """The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
 
-_LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # the legacy store keeps only an offset
+_LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # the plain store keeps only an offset
 
 _CONTAINER_KINDS: dict[Any, type] = {
     list: list,
@@ -59,7 +59,7 @@ _CONTAINER_SCHEMAS: dict[type, str] = {
 
 
 class ValueCodec(NamedTuple):
-    """How the legacy store keeps the values of one annotation, and how snapshots hold keys.
+    """How the plain store keeps the values of one annotation, and how snapshots hold keys.
 
     Scalars and tuples of them are kept as they are. Records are kept encoded, which saves memory
     and makes snapshots cheap. Either way, a value reads the same before and after a restart.

@@ -26,6 +26,16 @@ def field(
     Type checkers assume that ``sku: str = typed.field(name="item")`` has a default. To have them
     treat the field as required, write ``sku: Annotated[str, typed.field(name="item")]``.
 
+    It works in requests, in the state and in nested dataclasses. Other things are renamed as
+    follows:
+
+    - A request class keeps its old name in ``name=``; see ``Command``.
+    - For an enum member, keep the old name first, and add the new one as an alias: ``OPEN = 1``,
+      then ``ACTIVE = 1``.
+    - The names of the state's class and of nested dataclasses are not stored. The exception is a
+      union such as ``Card | Cash``, where the name is stored if the fields do not identify the
+      class. When you rename ``Card``, put ``__wire_name__ = "Card"`` in its class body.
+
     Args:
         name: The name under which the field is stored. None uses the attribute's name.
         default: As in ``dataclasses.field``.

@@ -101,7 +101,10 @@ class Ranges(ABC, Generic[K, V]):
         return self._select(values, start, stop, prefix).count_records()
 
     def counts(self, *values: Any) -> dict[Any, int]:
-        """Return the number of selected records for each value of the next attribute, in order."""
+        """Return the number of selected records for each value of the next attribute, in order.
+
+        A time in a repeated hour gets a fixed UTC offset, or both times 02:30 would be one key.
+        """
         entries, ((position, end),), _ = self._select(values, None, None, None)
         identify = self._identifier(len(values) + 1)
         is_exact = not sees_old_lookups()
@@ -138,6 +141,9 @@ class Ranges(ABC, Generic[K, V]):
         ``after`` is the ``next`` of the previous page. Unlike an offset, it does not skip or repeat
         a record when others were added or deleted in between. It is safe in a URL, but not secret:
         it contains the attributes and the key of that page's last record.
+
+        A cursor is invalid for another index, ``SortedMap`` field, positional argument or
+        ``prefix``. ``start`` and ``stop`` may change between two pages, as ``stop=now`` does.
 
         Raises:
             CommandFailed: The cursor is invalid, ``offset`` is negative or ``limit`` is below 1.

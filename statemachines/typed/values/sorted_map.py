@@ -25,6 +25,15 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
     are numbers, strings, bytes, UUIDs, dates, times or tuples of those. The map may be changed
     during an iteration, which continues with the key that now follows the last one.
 
+    It has the lookups of ``BoundIndex``, with the parts of its keys in place of the attributes. For
+    example, ``sales.count(store, start=january)`` works on keys such as ``(store, time, id)``. A
+    value that cannot be compared with the keys raises ``TypeError``, and NaN is refused as
+    ``start`` or ``stop``. A map that is not a field of the state has no name, so all such maps
+    accept each other's cursors, and none accepts a field's.
+
+    In a Jinja template, ``stats.count`` is the item ``"count"``, and ``stats.count()`` works unless
+    the map has that key. The same holds for ``counts``, ``find``, ``find_keys`` and ``page``.
+
     Args:
         items: The initial items, as for ``dict``.
     """
@@ -183,7 +192,7 @@ class SortedMap(Ranges[K, V], MutableMapping[K, V]):
             raise invalid_cursor_error() from None
 
 
-# Release 0.8.0 lacks these methods, so its templates read items of these names.
+# Templates read items of these names, and logged commands must keep their results.
 for _name in ("count", "counts", "find", "find_keys", "page"):
     setattr(SortedMap, _name, ItemFirstMethod(getattr(Ranges, _name)))
 

@@ -174,7 +174,7 @@ def _with_offset(value: datetime, offset: timedelta) -> datetime:
 
 
 def without_zones(plain: Any) -> Any:
-    """Return plain data with fixed offsets only, which is what release 0.8.0 can decode."""
+    """Return plain data with fixed offsets only, the form below feature level 10."""
     return _map_aware(_with_offset, plain)
 
 
