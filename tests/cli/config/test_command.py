@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import base64
+import errno
 import json
 import os
 import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from importlib import resources
 from itertools import count
 from pathlib import Path
@@ -310,6 +312,70 @@ def test_config_export_is_private_and_replaces_a_readable_file(
     assert output.stat().st_mode & 0o777 == 0o600
     assert [*json.loads(output.read_text())] == [f"{prefix}password"]
     assert tcp_cluster("config", "export", prefix, "--output", "/dev/null").exit_code == 0
+
+
+@pytest.mark.parametrize("failure", [OSError(errno.ENOSPC, "No space left"), KeyboardInterrupt()])
+def test_failed_config_export_leaves_the_old_file_whole(
+    tcp_cluster: Replicas, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: BaseException
+) -> None:
+    def fail_midway(*_args: object, **_options: object) -> Iterator[str]:
+        yield "{" + " " * 100_000
+        raise failure
+
+    monkeypatch.setattr(reads, "_export_text", fail_midway)
+    output = tmp_path / "exports" / "out.json"
+    output.parent.mkdir()
+    output.write_text('{"old": 1}')
+    failed = tcp_cluster("config", "export", "--output", str(output))
+    assert failed.exit_code == (2 if isinstance(failure, OSError) else 130)
+    assert output.read_text() == '{"old": 1}'
+    assert [*output.parent.iterdir()] == [output]
+
+
+def test_config_export_replaces_the_target_of_a_symlink(
+    tcp_cluster: Replicas, prefix: str, tmp_path: Path
+) -> None:
+    put(tcp_cluster, f"{prefix}fps", "25")
+    link, target = tmp_path / "latest.json", tmp_path / "monday.json"
+    target.write_text("old")
+    link.symlink_to(target.name)
+    assert tcp_cluster("config", "export", prefix, "--output", str(link)).exit_code == 0
+    assert link.is_symlink()
+    assert [*json.loads(target.read_text())] == [f"{prefix}fps"]
+
+
+def test_config_export_writes_into_a_named_pipe(
+    tcp_cluster: Replicas, prefix: str, tmp_path: Path
+) -> None:
+    put(tcp_cluster, f"{prefix}fps", "25")
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        assert tcp_cluster("config", "export", prefix, "--output", str(pipe)).exit_code == 0
+        assert [*json.load(reader)] == [f"{prefix}fps"]
+    assert pipe.is_fifo()
+
+
+def test_config_export_to_dev_stdout_reaches_the_open_file(
+    tcp_cluster: Replicas, prefix: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    put(tcp_cluster, f"{prefix}fps", "25")
+    capfd.readouterr()  # descriptor 1 is a regular file here, as after `> FILE`
+    assert tcp_cluster("config", "export", prefix, "--output", "/dev/stdout").exit_code == 0
+    assert [*json.loads(capfd.readouterr().out)] == [f"{prefix}fps"]
+
+
+def test_config_export_that_matches_no_key_says_so(
+    tcp_cluster: Replicas, prefix: str, tmp_path: Path
+) -> None:
+    empty = tcp_cluster("config", "export", "all.json")
+    assert (empty.exit_code, empty.stdout) == (0, "{}\n")
+    assert "no key begins with all.json" in empty.stderr
+    assert "--output all.json" in empty.stderr
+    to_file = tcp_cluster("config", "export", prefix, "--output", str(tmp_path / "out.json"))
+    assert f"no key begins with {prefix}" in to_file.stderr
+    assert "--output" not in to_file.stderr
+    put(tcp_cluster, f"{prefix}fps", "25")
+    assert tcp_cluster("config", "export", prefix).stderr == ""
 
 
 def test_config_import_dry_run_shows_what_would_change_and_writes_nothing(
