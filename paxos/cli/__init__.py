@@ -6,7 +6,7 @@ disk. Shared helpers are top-level modules. A command's module is imported only 
 runs, which keeps ``paxos --help`` fast.
 
 Exit statuses and ``--json`` fields are a stable interface for scripts. They are documented in
-``docs/reference/cli.md``, and implemented in ``exits`` and ``output``.
+``docs/reference/cli.md`` and ``json_fields``, and implemented in ``exits`` and ``output``.
 """
 
 from paxos.cli.program import main

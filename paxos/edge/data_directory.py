@@ -27,7 +27,7 @@ EDGE_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
 
 SITE_FILE_NAME: Final = "site.json"
 SCOPE_FILE_NAME: Final = "scope.json"
-"""Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
+"""In a directory without ``SITE_FILE_NAME``, the first prefix in this file is the site's name."""
 
 NODE_DIRECTORY_NAME: Final = "node-1"
 _UNOPENED_LOG_FILE_STEMS: Final = frozenset({"lock", "identity", "segment-0000000001"})

@@ -2,7 +2,7 @@
 
 The edge fetches digests from a replica over a separate connection, and compares them with its copy
 at the same revision. An edge that follows the replicas directly skips this, because replicas are
-trusted. The same comparison shows whether an earlier release has hidden any key from a copy.
+trusted. The same comparison shows whether an incomplete copy (see ``formats``) lacks any key.
 
 An edge behind a relay verifies digests instead of signatures. With signed changes, an edge would
 never serve a faulty relay's data, even briefly. But signing would block the replica's event loop

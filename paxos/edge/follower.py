@@ -334,7 +334,7 @@ class Follower:
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
         """Return the prefixes to copy: the scope and the schemas, as far as the source serves them.
 
-        Releases 1.0.0 and 1.1.0 serve the schemas only with a grant.
+        A source on release 1.0.0 or 1.1.0 serves the schemas only with a grant.
         """
         if self._has_schemas_in_scope or len(self._scope) >= DEFAULT_LIMITS.operations_max:
             return self._scope

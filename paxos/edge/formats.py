@@ -1,7 +1,7 @@
 """The query format of an edge's own copy, and the decoding of the changes that it replicates.
 
-An edge replicates in format 3. A copy that release 0.5.0 or earlier has stored knows only format 1,
-which hides leases and every key that is not a path, until the follower has completed it.
+An edge replicates in format 3. An incomplete copy knows only format 1, which hides leases and every
+key that is not a path, until the follower has completed it; see ``statemachines.config_copy``.
 """
 
 from __future__ import annotations

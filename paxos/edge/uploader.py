@@ -374,8 +374,8 @@ class Uploader:
     async def _was_uploaded_by_0_3_0(self, write: PendingWrite, events: Sequence[Event]) -> bool:
         """Return whether the last change of the mark is an upload of ``write`` by release 0.3.0.
 
-        That release used ``write.mark`` alone as the idempotency key, so a match may belong to an
-        identical earlier write. That release also had at most one write in flight, so only the last
+        Such an upload has ``write.mark`` alone as its idempotency key, so a match may belong to an
+        identical earlier write. At most one of them can have been in flight, so only the last
         event can be this upload. If the evidence is ambiguous, the result is False, so that the
         write goes through the conflict rules instead of being dropped.
         """

@@ -68,7 +68,7 @@ class Validator:
     Args:
         schema: The parsed schema document.
         strict: Also reject an unknown ``$schema`` and unusable references. Use this for a new
-            schema. Earlier releases stored such schemas, and they must keep working.
+            schema. A store may hold such schemas, and they must keep working.
 
     Raises:
         SchemaInvalid: The document is not a valid JSON Schema.

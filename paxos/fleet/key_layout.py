@@ -52,7 +52,7 @@ class ReportKey(NamedTuple):
 
 
 def site_from_scope(scope: Sequence[str]) -> str:
-    """Return the site of an edge up to release 0.4.0: the first prefix of its ``scope``."""
+    """Return the site of an edge whose data has no site name: the first prefix of ``scope``."""
     return scope[0].removesuffix("/")
 
 

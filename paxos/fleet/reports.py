@@ -39,13 +39,13 @@ class EdgeReport:
         received_ago_s: The seconds from when the edge received these settings until it reported.
         age: An upper bound on the copy's staleness when the edge reported, in seconds, or None if
             unknown.
-        heartbeat: The longest interval between the edge's reports, in seconds. None for an edge of
-            release 0.4.0 or earlier, which reports only changes.
+        heartbeat: The longest interval between the edge's reports, in seconds. A report without
+            it is from an edge that reports only changes.
         since: When the edge received these settings, in Unix time on the cluster's clock, if that
             was before its last restart. It takes precedence over ``received_ago_s``.
         stopped: Whether the edge wrote this report while it was shutting down.
-        covers_all_keys: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or
-            earlier receives only the keys that are paths.
+        covers_all_keys: Whether ``sync_status`` covers all keys. Otherwise it covers only the
+            keys that are paths.
         backlog: The commands that the site has sent, and that wait or were rejected.
         connection_id: The ID under which the nodes list the edge's connection; see
             ``paxos.net.edge_secret``. Empty for an edge of release 1.1.0 or earlier.

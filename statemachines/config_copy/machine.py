@@ -12,8 +12,8 @@ parts atomically. The follower uses ``STAGE_PART`` and ``SWITCH_STATE`` if the c
 the cluster has compacted the changes that the copy lacks. ``APPLY_PARTS`` does ``APPLY_CHANGES``
 with the staged parts, for a revision that is too large for one command.
 
-A copy is *complete* if it has keys of any form, and their leases. Otherwise it was last updated by
-or through release 0.5.0 or earlier. It then acts like an edge of that release, so that it never
+A copy is *complete* if it has keys of any form, and their leases. Otherwise its last update had
+format 1, which hides the other keys. It then accepts only requests in that format, so that it never
 reports a hidden key as missing. A complete update has its format in the two-byte encoding (see
 ``edge_config.format``), so that an edge can still be downgraded until its cluster is upgraded. Any
 other update makes the copy incomplete. ``CONFIRM_COMPLETE`` records that a digest has proved it
@@ -110,7 +110,7 @@ Only ``MODE_REPAIR``, which replaces forged data, may lower the revision.
 ALL_DELETIONS_MARKER: Final = ("", None, "", 0, 0, 0, 0)
 """Among staged items, this one states that they have a deletion for each key deleted in the gap.
 
-It deletes a key that cannot exist, so earlier releases ignore it.
+It deletes a key that cannot exist, so a reader that does not know the marker ignores it.
 """
 
 PART_ITEMS_MAX: Final = 1000
@@ -604,8 +604,8 @@ class ConfigCopy(EdgeConfig):
     def _snapshot_records(self) -> Iterator[Fields | bytes]:
         parts = list(self._staged_items)
         if self._first_complete_revision is not None:
-            # Earlier releases ignore staged items, so this record does not prevent a downgrade.
-            # They may copy it into their own snapshots; its revision shows if it is outdated.
+            # As a staged item, this record is ignored by a reader that does not know it. That
+            # reader may copy it into its own snapshots, so its revision shows if it is outdated.
             parts.append(
                 (_COMPLETE_RECORD_TAG, self._first_complete_revision, self._store.revision)
             )

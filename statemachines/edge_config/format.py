@@ -42,7 +42,7 @@ and does not scan the others. Edges, and nodes before release 2.0.0, reject it a
 
 QUEUE_POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The
 number of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
-prefix. Nodes before release 0.5.0 reject this query as unknown.
+prefix.
 
 A condition is (key, field, comparison, operand). An operation is (PUT, key, value, content_type)
 with an optional lease ID, (DELETE, key) or (GET, key). A transaction returns one result per
@@ -52,21 +52,20 @@ An item is nil for an absent key, or (key, value, content_type, created, revisio
 nil value marks a deletion. With keys_only, the value is replaced by its size.
 
 A lease is an integer ID. Its length (TTL) is in microseconds, or nil once the lease has ended.
-Without calendar time, the state machine rejects ADD and all lease commands as
-unknown, as earlier releases do.
+Without calendar time, the state machine rejects ADD and all lease commands as unknown.
 
 The first field of a request selects one of three formats. Responses always start with 1.
 
 1. Keys are paths. Queries hide all other keys. WATCH and SINCE answer "compacted" at a revision
-   that is too large for a client or an edge of release 0.5.0.
+   that is too large for one response.
 2. A key is any non-empty text. WATCH and SINCE return a
    large revision in parts: a response then has a last field ``skip``, the number of items of the
    revision after ``through`` that have been sent, and the next request ends with that field.
    ``statemachines.edge_config.kv.requests`` defines further kinds.
 3. Format 2 for the queries of edges. An item with a recorded lease has its ID as an eighth field.
 
-A query whose format is the number 1 in msgpack's two-byte encoding has format 2. Releases up to
-0.5.0 read it as format 1, so the same bytes work on every node during a rolling upgrade.
+A query whose format is the number 1 in msgpack's two-byte encoding has format 2. An edge's
+incomplete copy reads it as format 1, so the same bytes work on every node.
 """
 
 from __future__ import annotations
@@ -297,7 +296,7 @@ def _check_key_text(text: str, length_max: int) -> None:
 
 
 def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
-    """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
+    """Return whether ``key`` is valid in format 1."""
     limit = limits.key_bytes_max
     return _match_path(key) is not None and (len(key) * 4 <= limit or len(key.encode()) <= limit)
 
@@ -438,8 +437,7 @@ def check_operations(
     """Validate a list of at most ``operations_max`` operations.
 
     The list may change each key only once, because a transaction has one revision and a key has one
-    version per revision. If ``with_leases`` is false, a put with a lease is rejected as unknown, as
-    in older releases.
+    version per revision. If ``with_leases`` is false, a put with a lease is rejected as unknown.
     """
     if type(operations) is not tuple:
         fail_malformed("the operations are not a list")

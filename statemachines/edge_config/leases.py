@@ -284,7 +284,7 @@ def _lease_records(
     last_id: int, leases: dict[int, Lease], lease_by_key: dict[str, int], non_owner_keys: set[str]
 ) -> Iterator[Fields]:
     # Omit an empty owner, and omit the flag for a key that an administrator attached unless it is
-    # set. The bytes then match the snapshots of older releases.
+    # set. Replicas compare snapshots, so equal states need equal bytes on every release.
     if last_id:
         yield (last_id,)
     for lease_id, lease in leases.items():

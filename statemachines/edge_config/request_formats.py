@@ -1,6 +1,6 @@
 """The choice of a request's format, such that an incomplete copy serves every request that it can.
 
-An edge whose copy is from release 0.5.0 or earlier has only paths, and accepts only format 1 until
+An edge whose stored copy is incomplete has only the path keys, and accepts only format 1 until
 it next reaches its cluster; see ``statemachines.config_copy.machine``. So a request that names only
 paths is sent in format 1, and any other in format 2. A query that could also *return* other keys is
 sent in a form that such a copy reads as format 1, and any other store as format 2. Falling back

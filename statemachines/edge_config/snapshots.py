@@ -2,7 +2,7 @@
 
 A header is followed by the tables (quota, leases, deletions), all keys at the oldest revision, and
 the later changes. A record's length identifies its kind. Below feature level 8, and until the first
-command of ``KvClient``, a snapshot has only records that release 0.5.0 can read.
+command of ``KvClient``, a snapshot has only the record kinds of level 7.
 
 From level 8 on, keys with small values are in batches: a list of keys and a list of their encoded
 versions. A restore does not decode those, so the size of the state is recorded too.

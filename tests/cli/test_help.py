@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from jepsen_like.cli.program import cli as jepsen_like
+from paxos.cli.json_fields import JSON_FIELDS
 from paxos.cli.program import main as paxos
 
 
@@ -31,3 +32,11 @@ def test_every_command_prints_its_help(program: click.Group) -> None:
         told = CliRunner().invoke(program, [*words, "--help"], catch_exceptions=False)
         assert told.exit_code == 0, words
         assert told.output.startswith("Usage: "), words
+
+
+@pytest.mark.parametrize("name", JSON_FIELDS)
+def test_help_lists_the_json_fields(name: str) -> None:
+    text = CliRunner().invoke(paxos, [*name.split(), "--help"]).output
+    options, _, fields = text.partition("\nJSON output:\n")
+    assert "--json" in options
+    assert JSON_FIELDS[name].split()[0] in fields

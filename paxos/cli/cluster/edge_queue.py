@@ -92,7 +92,7 @@ def _parse_dismissals(_context: object, _option: object, values: Sequence[str]) 
     is_flag=True,
     help="Go on without the held command. It becomes a rejection, and so do the queued commands of "
     "its class that are held for the same cause. After a changed result, all later commands in the "
-    "queue become rejections instead.",
+    "queue become rejections instead, and so do all commands for a machine that does not exist.",
 )
 @click.option(
     "--accept",
@@ -129,6 +129,32 @@ def queue(
     It works while the site is offline.
 
     MACHINE selects one queue. The options that change something need it if several qualify.
+
+    A queue is held as "restored" if the cluster has lost commands that it had acknowledged. The
+    edge keeps those for a day, unless a full queue evicts them, oldest first. During the hold it
+    has their only copy, so it neither evicts nor expires them. --resend sends them again. A command
+    that was rejected the first time stays rejected, and a receipt keeps its first result. A
+    decision covers only the loss that the edge has reported, so the queue stays held if a second
+    restore has increased it.
+
+    A queue is held as "changed" if a resent command has another result, or is rejected this time.
+    That command has run, but the next one has not. Programs are not told of the new result, so
+    correct any number that they have stored. The edge compares encoded results: a field that new
+    code has added counts as a change, and a change that the result omits goes unnoticed. A resend
+    takes one round trip for each command, until --accept-all.
+
+    A queue is held as "copied" if another copy of the edge's data directory has uploaded first.
+    --resend makes this one independent, and uploads the commands that only it has. Commands that
+    were pending in both are applied once. This edge does not know their outcome, so it lists them
+    as rejections with is_certain false. A copy from before the first `send`, such as a disk image,
+    has no such conflict, but it shares the edge's name in reports.
+
+    If the directory was copied and the cluster is restored as well, make the same decision in every
+    copy. To keep the commands, run --resend in each, and again if its hold changes to "copied".
+    --discard also gives up the commands that only that directory has, and is refused once another
+    copy has uploaded. If one copy discards a shared command and another resends it, either decision
+    can win, and the other copy may report the wrong outcome. With three or more copies, a shared
+    command can be applied twice.
     """
     flags = {
         "resend": resend,

@@ -101,7 +101,31 @@ def import_(
 
     The whole file is validated before anything is sent. A large import uses several transactions.
     If one fails, the error says which keys were written. It is safe to repeat an import.
-    """
+
+    In YAML, only JSON's numbers, true, false and null are converted, so no, 22:22 and 007 are
+    strings. Core tags such as !!str set the type, and other tags are rejected. Aliases may expand
+    to 100,000 values and 16 MiB, plus 20 values and 1,000 characters for each character of the
+    file. TOML dates and times become ISO 8601 strings with the same digits.
+
+    In INI and .env files, quotes around a whole value are removed, and so is a comment as in
+    `25 # text`, with a warning. A line with two readings, such as `door #3` or "C:\\new", is
+    rejected with a suggested fix. In INI, [remote "origin"] becomes remote/origin, and a line that
+    is indented deeper than the name above continues its value. In .env, ${HOST} and $(hostname) are
+    stored as text, with a warning. Backslashes are kept, except that \\n, \\r, \\t and \\\\ are
+    escapes in double quotes. Shell syntax such as `export A=1; export B=2` is rejected.
+
+    In CSV, the delimiter is a comma, semicolon, tab or |, detected from a sep=; line, the header or
+    the rows. The header may use common equivalents such as Parameter,Value. Title rows, other
+    columns and # comments are skipped, so quote a key that starts with #. Spaces around a value are
+    kept, with a warning. A cell or line may have 4,194,304 characters.
+
+    Documents can be nested 500 levels deep. A file may have 256 MiB. A JSON object, such as an
+    export, can be larger if none of its members is. All keys and values must fit in memory.
+
+    At an edge, a key outside the scope fails the import before anything is written. Transactions
+    there have up to 64 keys. If the edge holds too many pending writes, the import waits for their
+    upload, and fails once the edge has accepted nothing for as long as --timeout.
+    """  # noqa: D301 - the backslashes are escaped
     name = os.fspath(getattr(file, "name", ""))
     parsed = read_document(
         file,

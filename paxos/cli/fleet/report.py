@@ -69,6 +69,9 @@ def report(
     asks for a sign of life, so repeat the command regularly. Reports are rate-limited to one per
     minute, so the command may wait up to a minute. A report that the program has become unhealthy
     is sent immediately, and so is an answer to a rollout.
+
+    This command cannot tell a rollout that your program has restarted, so run it only once the
+    program has done some work. It also works through an edge, even while the site is offline.
     """
     for each in runs:
         if "=" not in each.removeprefix("="):

@@ -52,6 +52,16 @@ def rollout() -> None:
     A stage passes only if its sites have the change, run with it, stay healthy for the soak time,
     and then report again (`paxos report`). A new rollout stops any unfinished one that changes the
     same keys.
+
+    For a sign of life, the rollout writes the key SITE/.edge/reports/probe, which every edge and
+    program of the site must answer in its next report. That costs each of them one revision per
+    stage. A site has the soak time, but at least 3 minutes, to run with the change and to restart
+    for the last time, and as long again to answer. So a site that was already bad can recover
+    through the change. Bad health that is reported after the change fails a site at once.
+
+    A rollout can have up to 20,000 sites, 50 settings and 512 KiB of values. Its state is stored
+    under .rollouts/NAME. With an ACL, this command needs `read` and `write` on .rollouts and on the
+    sites' paths. To delete a setting, it also needs `read` on the defaults above.
     """
 
 
@@ -166,7 +176,8 @@ def start(
 
     Runs until the rollout completes, pauses or stops. SETTING is a key relative to each site:
     cam-3/fps changes site-7/cam-3/fps, and the same key at every other site that has reported (see
-    `paxos fleet`).
+    `paxos fleet`). The sites are ordered by a hash of the rollout's name and their own. A canary
+    must have reported, or be listed in --sites, so that a typo cannot create a site.
     """
     put = _parse_settings(settings, is_json=is_json)
 
@@ -279,13 +290,21 @@ def pause(target: Target, *, machine: str, name: str) -> None:
     ],
 )
 @click.argument("name")
-@click.option("--skip", is_flag=True, help="Start the next stage now, regardless of site reports.")
+@click.option(
+    "--skip",
+    is_flag=True,
+    help="Start the next stage now, regardless of site reports. That stage checks all sites again.",
+)
 @store_options
 def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
     """Resume a paused, stopped or interrupted rollout.
 
     If the rollout has stopped, this acknowledges the bad health that its sites report now. Sites
-    that lack the change, drift or are silent get more time, but must still pass.
+    that lack the change, drift or are silent get more time, but must still pass. The soak time
+    of the current stage starts again.
+
+    If a program was removed and its last report remains, run `paxos fleet --forget SITE` first. The
+    programs that still run report again.
     """
 
     async def execute(rollouts: Rollouts) -> Rollout:
@@ -306,7 +325,13 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
 
     Keys that did not exist before the rollout are deleted. If another client modified a key after
     the rollout wrote it, that key is listed and left unchanged. So is a key that the rollout
-    deleted, once the history since then has been discarded.
+    deleted, once the history since then has been discarded, because someone may have created and
+    deleted it again meanwhile. The history holds 10,000 revisions by default.
+
+    A key that a later rollout has reached is skipped too, even if it has the same value. If that
+    rollout superseded this one, roll it back first. For example, after a rollout from 10 to 30 and
+    a hotfix to 20, the hotfix's rollback restores 30, and the rollout's then restores 10. This
+    needs the history since the first change, and a previous value of at most 512 KiB.
     """
 
     async def execute(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:

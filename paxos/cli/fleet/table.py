@@ -82,6 +82,29 @@ def fleet(
       unknown   nothing recent shows that the site or its program is running
       changing  the site has not yet applied a recent change
       fine      the site is healthy and up to date
+
+    "for" is how long the site has had its state, or for a fine site the time since its latest
+    change. "revision" is the latest change that its edge has received. "last seen" is that edge's
+    last sign of life, or the latest report of a site without an edge.
+
+    This command asks every replica which edges are connected. A site is offline as soon as its
+    edge's connection closes, and after 2 minutes of silence if the edge is frozen or has lost power
+    or its network. A restarted edge is offline until it has reported, which takes about 10 s, and
+    the edges of a restarted replica are offline until they reconnect. An edge of release 1.1.0 that
+    did not stop cleanly is offline after 25 minutes without a report. Only a client that may write
+    a site's reports can make it look online.
+
+    A site without a problem is unknown instead of fine in three cases. First, it has no edge and no
+    report from the last 10 minutes. An unchanged report is not written, so run an edge, or put the
+    time into the report's detail, which costs a revision a minute. Second, a program has not
+    answered a rollout for 3 minutes. Third, no replica that responds has heard from its edge for 2
+    minutes, as when you ask through an edge. It is then offline after 25 minutes without a report.
+
+    Reports are keys of up to 16 KiB under SITE/.edge/reports/. An edge reports a change within
+    about a minute, and sends a heartbeat every 10 minutes. Each report uses one revision, so 1,000
+    idle edges turn over the default history of 10,000 revisions in 100 minutes. The first report of
+    a new edge supersedes those of the site's other edges until they report again, so a replaced
+    device blocks no rollout.
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     if live and target.json:
         raise click.UsageError("--live cannot be used with --json; use `paxos config watch --json`")
