@@ -32,9 +32,13 @@ Result = tuple[bytes, bytes]
 POLL_WARNING_S = 10.0
 """How long a task may poll another that has not started, before a warning."""
 
-logger = logging.getLogger("paxos.tasks")
 running_task: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
 _process_attempts: list[RunningTask] = []
+
+
+def logger() -> logging.Logger:
+    """Return the logger. ``dictConfig`` would disable one that an import had created."""
+    return logging.getLogger("paxos.tasks")
 
 
 def no_client() -> Any:
@@ -131,7 +135,7 @@ def note_poll(task_id: str) -> None:
     now = time.monotonic()
     if now - attempt._first_polls.setdefault(task_id, now) > POLL_WARNING_S:
         attempt._first_polls[task_id] = math.inf
-        logger.warning(
+        logger().warning(
             "task %s keeps its slot while it polls task %s, which has not started; call result(),"
             " which lends the slot",
             attempt.id,
@@ -220,7 +224,7 @@ def _logging_failure(job: Job) -> Iterator[None]:
         raise
     except Exception:
         # The task log keeps only the message, so the traceback goes to the worker's log.
-        logger.exception("task %s (%s) failed", job.id, job.kind)
+        logger().exception("task %s (%s) failed", job.id, job.kind)
         raise
 
 

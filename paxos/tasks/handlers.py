@@ -90,7 +90,7 @@ def collect_task_functions(
         raise ValueError("a worker needs at least one task function or module")
     for each in imported:
         if warn and each.kind not in by_kind:
-            logger.warning(
+            logger().warning(
                 "task %s is only imported, so this worker does not run it; to run it, give the"
                 " worker the module %s too",
                 each.kind,

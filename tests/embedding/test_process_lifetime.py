@@ -178,6 +178,22 @@ def test_dict_config_after_the_import_leaves_the_log_enabled(run_program: Run) -
     assert "ready: node=1" in done.stderr
 
 
+def test_dict_config_after_the_import_leaves_the_workers_log_enabled(run_program: Run) -> None:
+    done = run_program("""
+        import paxos.tasks.worker
+
+        @paxos.tasks.task(attempts=1)
+        def divide(by: int) -> float:
+            return 1 / by
+
+        logging.config.dictConfig({"version": 1})
+        with paxos.blocking.open_local(replicas=1) as client, client.tasks.worker(divide):
+            with contextlib.suppress(paxos.tasks.TaskNotDone):
+                client.tasks.submit(divide, 0).result(timeout=60)
+    """)
+    assert ", in divide" in done.stderr  # the traceback
+
+
 @pytest.mark.parametrize("opening", ["open_client(url)", "open_node(**shared).client"])
 def test_threads_of_a_forked_child_all_get_answers_while_the_client_reopens(
     run_program: Run, opening: str

@@ -285,7 +285,9 @@ def test_enqueued_task_is_left_to_its_own_function(
     shop = deploy("shop", SHOP % (MAIL, "pass", "mail.enqueue('a')"))
     newsletter = deploy("newsletter", MAIL.replace("7", "1"))
     warned = threading.Event()
-    monkeypatch.setattr(logger, "warning", lambda *args: "shop.mail" in str(args) and warned.set())
+    monkeypatch.setattr(
+        logger(), "warning", lambda *args: "shop.mail" in str(args) and warned.set()
+    )
     with paxos.blocking.open_local({"tasks": TaskLog, "shop": shop.machine}, 1) as client:
         typed.BlockingClient(client, "shop").submit(shop.Order())
         with client.tasks.worker(newsletter, name="a", concurrency=9):
