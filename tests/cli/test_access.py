@@ -115,6 +115,17 @@ def test_key_grant_does_not_cover_tasks_and_error_suggests_the_task_grant(
     assert paxos("task", "list", "--kind", "site-7", env=dana).exit_code == 0
 
 
+def test_refused_task_limit_names_the_permission_that_it_needs(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    erin = issue_client(secure, "erin", tmp_path / "erin")
+    granted = secure("access", "grant", "erin", "submit", "resize", "--machine", "tasks")
+    assert granted.exit_code == 0
+    denied = paxos("task", "limit", "resize", "--rate", "5", env=erin)
+    assert denied.exit_code == 1
+    assert "erin may not administer" in denied.output
+
+
 @pytest.mark.parametrize("right", ["read", "submit"])
 def test_grant_refuses_a_path_with_an_empty_machine(secure: Replicas, right: str) -> None:
     refused = secure("access", "grant", "fay", right, "site-7", "--machine", "")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import click
 
 from paxos.cli.connect import run, translate_request_errors
@@ -11,6 +13,7 @@ from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_table, warn
 from paxos.cli.task.common import open_task_log
 from paxos.cli.task.options import task_log_options
+from paxos.errors import RequestForbidden
 from statemachines.task_log.format import MICRO, KindLimit
 from statemachines.task_log.requests import limit_command
 from statemachines.task_log.responses import Changed
@@ -31,7 +34,7 @@ from statemachines.task_log.responses import Changed
     "--per-group",
     type=click.IntRange(min=1),
     metavar="N",
-    help="How many tasks of one group may be under way at once. Default: 1.",
+    help="How many tasks of one group may run at once. Default: 1.",
 )
 @click.option(
     "--rate",
@@ -46,7 +49,7 @@ def limit(
     """Set the concurrency limit and the rate limit of a task kind.
 
     This replaces both limits, so an omitted one returns to its default. They apply to queued tasks
-    too. Running tasks continue.
+    too. Running tasks continue. It needs the permission administer.
     """
     if per_group is None and rate is None:  # one letter away from the command that only reads
         raise click.UsageError(
@@ -59,8 +62,11 @@ def limit(
 
     async def execute() -> tuple[KindLimit | None, bool, Changed]:
         async with open_task_log(target, machine) as log:
-            old = next((each for each in await log.kind_limits() if each.kind == kind), None)
-            is_known = old is not None or await anext(log.tasks(kind=kind), None) is not None
+            old, is_known = None, True
+            # These reads only add to the report. The command's error names the permission to grant.
+            with suppress(RequestForbidden):
+                old = next((each for each in await log.kind_limits() if each.kind == kind), None)
+                is_known = old is not None or await anext(log.tasks(kind=kind), None) is not None
             return old, is_known, await log.set_limits(kind, per_group, rate)
 
     with report_write_errors(target):
