@@ -35,8 +35,7 @@ class CommandCrashed(RequestFailed):
 
     A ``typed.State`` is unchanged. Any other state keeps the changes that the command made before
     the exception, on every replica. ``reason`` is the class name of the exception, and the replicas
-    log its traceback. Queries and watches raise this error too. A cluster below feature level 6
-    reports a plain ``RequestFailed`` instead.
+    log its traceback. Queries and watches raise this error too.
     """
 
     def __init__(self, reason: str, slot: Slot) -> None:
@@ -130,6 +129,20 @@ class ClusterReplaced(ConnectionDenied):
     The request had no effect. The client has switched to the new cluster, so it raises this only
     for the calls that were pending then. Its locks are lost and its watches have ended. Read the
     state again before you retry.
+
+    If the client was idle, its next call raises this. If a watch or a lease renewal reaches the new
+    cluster first, your other calls raise nothing. To detect every restore, compare
+    ``client.cluster`` with its earlier value. A watch that was not waiting at that moment raises
+    ``RevisionCompacted``. ``reconfigure``, ``transfer_leader`` and ``take_snapshot`` do not cause
+    the switch, and fail until a read or a write has.
+
+    An idle holder of a lock notices only at its next renewal, or at the end of its block. Until
+    then, another client may take the lock in the restored cluster. Service registrations renew
+    themselves, and workers keep working.
+
+    The client of an edge switches if the edge starts again on an empty directory, for the same site
+    and cluster. What the old edge had not uploaded is gone. Edges are ordered by their start times,
+    so if the new device's clock is far behind, restart the client.
     """
 
 
@@ -147,6 +160,11 @@ class OutcomeUnknown(PaxosError):
     Do not retry blindly, because the command could be applied twice. Give a typed command an
     idempotency key with ``key=``, and retry with the same key. Otherwise, first read the state that
     the command would have changed.
+
+    The ``state`` that ``client.explain`` returns is "done", "failed", "waiting" or "unknown". The
+    last two mean that the command may have been applied, or may still be.
+
+    Like all of the library's exceptions, it keeps its type and fields in a process pool.
 
     Attributes:
         reason: Why the outcome is unknown.

@@ -16,7 +16,21 @@ if TYPE_CHECKING:
 
 
 class ClusterTestWarning(UserWarning):
-    """A cluster test left something untested, or found a stuck timer or a harmful upgrade."""
+    """A cluster test left something untested, or found a stuck timer or a harmful upgrade.
+
+    These findings cause it:
+
+    - A command never succeeded, so its code was not tested.
+    - A timer is still due after it has fired, which a node would report as failing.
+    - The machine has versions, but the step checks that accept a migration saw none.
+    - A query reads a field that is not in force yet, so it is unavailable during the deployment.
+    - A query changes in a release without a new version, so its answer depends on the node.
+    - A field had data, and the migration leaves it at its default.
+    - A collection has fewer items after the migration, for example because lower-cased keys
+      collide.
+
+    A warning filter can ignore it, but ``filterwarnings = error`` does not make it a failure.
+    """
 
 
 _deferred: ContextVar[list[tuple[Warning, str, int]] | None] = ContextVar("deferred", default=None)
@@ -51,7 +65,7 @@ def show_warning(warning: Warning, file: str, line: int) -> None:
     """Show a warning in pytest's summary, or else on standard error.
 
     A filter can ignore the warning, but not turn it into an error. With ``filterwarnings = error``,
-    a test that was written for an earlier release would otherwise start to fail.
+    every new kind of finding would otherwise fail the users' passing tests.
     """
     try:
         warnings.warn_explicit(warning, type(warning), file, line)

@@ -86,6 +86,23 @@ def cluster_test(
         test_inventory = cluster_test(inventory.machine)  # a typed state machine
         test_counter = cluster_test(Counter, commands=st.just(b"add"), queries=st.just(b""))
 
+    A derived request takes each field from earlier values of its type, preferably with a matching
+    name or ``NewType``: ``comment_id`` prefers ``Comment.id``. Values that ``__post_init__``
+    rejects are not sent. The test advances ``at.time`` to the next timer at random points and at
+    the end, so a timer of several days fires too. A machine with versions is tested at its newest
+    version. Your code takes no virtual time, so the test does not show how nodes handle slow
+    commands.
+
+    With ``upgrade_from``, the cluster starts with the data of that factory. The test fails if a
+    node stops, a migration raises or is not deterministic, or the new version is not in force at
+    the end. Before the switch, it compares both releases' answers to each query and watch, ignoring
+    result fields that only one of them has. It also sends the old form of each typed command that
+    you have changed or removed. A reworded ``CommandFailed`` passes, because it cannot make
+    replicas diverge.
+
+    A failure is shrunk for up to 20 s. If that time runs out, the report says so, and may contain
+    irrelevant steps.
+
     Args:
         machine: A class or function that creates a new state machine when called without arguments.
             To begin with initial data, assign it to the ``state`` of a typed state machine there.
@@ -111,7 +128,10 @@ def cluster_test(
             its state, and fails as ``invariant`` does. It may also have parameters named ``event``
             (the command, a ``Timer`` or a ``Migration``), ``command``, ``result``, ``error`` and
             ``at``. It is called only for the steps that fit its annotations, and for a failed
-            command only if it has ``error``. The test fails if it is never called.
+            command only if it has ``error``. The test fails if it is never called. A check with
+            ``event: Migration``, or with the old and the new state class, runs only for a
+            migration, which needs ``upgrade_from``. A hand-written machine's commands and results
+            are bytes.
         describe: A function that formats a command or query for failure reports. By default,
             reports show typed requests as objects, and other requests as bytes.
         fail_on_exception: Whether an exception other than ``CommandFailed`` fails the test, or only

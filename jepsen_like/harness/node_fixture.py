@@ -39,6 +39,10 @@ class EmptyNode:
     def start(self, machines: Mapping[str, MachineFactory] | None = None) -> BlockingNode:
         """Run the node until the end of the test, for a program that opens only a client.
 
+        The result is a blocking node, whose ``client`` can seed or check the data. For an
+        application that embeds its node, seed the data in ``with paxos_node.start(...) as node:``
+        before the application starts.
+
         Args:
             machines: The state machines to run besides the built-in ones, as for ``open_node``.
         """
@@ -53,6 +57,11 @@ def paxos_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmptyNode]:
     """Point ``open_node()`` and ``open_client()`` at an empty node, and hide other ``PAXOS_*``.
 
     If the code under test opens only a client, call ``paxos_node.start(machines)``.
+
+    Open the node or client during the test, and let a fixture that does so take ``paxos_node`` as
+    an argument. Any that you leave open is closed after the test. A cached one belongs to an
+    earlier test's node, so clear that cache in your fixture. A plain ``load_dotenv()`` cannot give
+    the node your cluster, archive or certificates, but ``load_dotenv(override=True)`` can.
     """
     from paxos.support.development_defaults import CLEARABLE_VARIABLES
 

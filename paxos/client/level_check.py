@@ -1,9 +1,9 @@
 """The check that a cluster's feature level includes every request that a client may send.
 
-A node of this release serves nothing until its cluster has reached ``FEATURE_MIN``, and
-redirects clients meanwhile. Nodes of 1.0.0 and 1.1.0 also serve lower levels, where a request may
-be unknown or follow other rules. Their ``Welcome`` does not have the cluster's level, so the client
-reads it from their status before it sends a request.
+A node serves nothing until its cluster has reached ``FEATURE_MIN``, and redirects clients
+meanwhile. But a peer at 1.0.0 or 1.1.0 also serves lower levels, where a request may be unknown or
+follow other rules. Its ``Welcome`` does not have the cluster's level, so the client reads that
+from its status before it sends a request.
 """
 
 from __future__ import annotations

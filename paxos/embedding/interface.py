@@ -15,7 +15,27 @@ if TYPE_CHECKING:
 
 @runtime_checkable
 class Node(Protocol):
-    """A replica in this process, as ``paxos.open_node`` yields it."""
+    """A replica in this process, as ``paxos.open_node`` yields it.
+
+    Its ``client`` reaches it without a socket, and sends writes over the network only if another
+    node leads. Most reads with ``max_age`` run the query in the calling thread while the node is
+    idle. Local and session reads reach this node even while other requests wait for a majority. The
+    client's connections count toward ``clients_max``, and appear in logs as ``in-process:0``. With
+    ``transport_for``, or a URL scheme of your own, the client always uses that transport.
+
+    ACLs see the client under the name of the node's certificate, such as ``node any``. If that
+    certificate expires or is revoked, the client loses access to its own node too.
+
+    With ``shared=True``, the members work in every process, with these differences:
+
+    - ``is_running`` is false while the replica hangs, or once no process has run it for 30 s.
+    - ``is_leader`` is true only in the host.
+    - ``failure`` and ``exit_on_failure`` apply to the process in which the replica has failed, or
+      could not start. The next process then restarts the replica.
+    - ``status`` and ``applied_through`` ask the host, and raise ``NoReplicaReachable`` if it does
+      not respond.
+    - ``wait_status`` raises an error, because its condition would have to run in the host.
+    """
 
     client: Client
     """A client of the cluster whose reads this node serves."""

@@ -89,7 +89,12 @@ class RunningTask:
         return self._get_client()
 
     def log(self, message: object) -> None:
-        """Add ``str(message)`` to the task's log, without waiting; see ``TaskHandle.logs``."""
+        """Add ``str(message)`` to the task's log, without waiting; see ``TaskHandle.logs``.
+
+        A message is cut to 8 KiB. Lines are sent twice a second, so a cancelled or lost attempt may
+        lack its last ones. Beyond 64 MiB in all, the cluster drops the oldest logs. Below feature
+        level 13, the lines are dropped, and the worker logs a warning.
+        """
         self._on_log(str(message)[:LOG_BYTES_MAX])  # more need not travel to the worker
 
     def progress(self, message: object) -> None:

@@ -1,8 +1,8 @@
 """The details of a task and of its result: JSON that accompanies the payload.
 
-Payloads and results keep the format of earlier releases, which omits the fields of a record that
-equal their defaults. The details hold the sender's schemas, from which the receiver restores those
-fields, so that a changed default changes no value.
+A payload or result omits the fields of a record that equal their defaults. The details hold the
+sender's schemas, from which the receiver restores those fields, so that a changed default changes
+no value.
 """
 
 from __future__ import annotations

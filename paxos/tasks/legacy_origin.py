@@ -1,7 +1,7 @@
-"""The origin of a call that release 0.8.0 has queued or scheduled. Nothing creates one any more.
+"""The origin of a stored call that identifies its function by a checksum. It is only ever read.
 
-That release let a function move without an explicit kind, and recognized it by a checksum. Its
-calls rely on that for as long as they are stored, which for a schedule is indefinitely.
+Such a call follows its function to another module without an explicit kind. It relies on that for
+as long as it is stored, which for a schedule is indefinitely.
 """
 
 from __future__ import annotations

@@ -18,26 +18,36 @@ class TaskOptions(TypedDict, total=False):
     """The options of ``@task`` and ``TaskFunction.options``.
 
     Attributes:
-        id: The task ID, which is an idempotency key. The default is random.
+        id: The task ID, which is an idempotency key: 1 to 128 printable ASCII characters, without
+            spaces. The default is random.
         priority: From -100 to 100. Higher priorities run first.
         not_before: The earliest start, as a duration after submission or an aware ``datetime``.
         deadline: When an unfinished task becomes dead, in the same form.
-        attempts: The maximum number of attempts; 3 by default.
+        attempts: The maximum number of attempts, up to 100; 3 by default.
         timeout: How long one attempt may run. There is no limit by default.
-        backoff: The wait after the first failure, which then doubles; 1 s by default.
-        after: The IDs of the tasks that must be done first.
+        backoff: The wait after the first failure, which then doubles up to 1 hour; 1 s by default.
+        after: The IDs of the tasks that must be done first. If one of them dies or is cancelled,
+            this task is dead.
         labels: The labels that the worker must have.
         node_kind: Whether the task needs a "cloud" or an "edge" worker.
-        wait_for_node: Whether to accept the task although no known worker could run it.
+        wait_for_node: Whether to accept the task although no known worker satisfies its ``labels``,
+            ``node_kind`` and ``demand``, so that workers can scale up from zero. A task whose kind
+            has no worker is always accepted.
         demand: How much of a worker's ``concurrency`` the task uses; 1 by default.
         estimate: The expected run time on a worker of speed 1; 1 s by default.
         data_node: The worker that holds the input.
         data_bytes: The size of that input.
-        policy: What to minimize when choosing a worker.
+        policy: What to minimize when choosing a worker. "balanced", the default, adds the queuing,
+            run and transfer times and the price, where one second equals one unit of money. "cost"
+            and "energy" prefer workers with free capacity. "latency" chooses the earliest finish;
+            it prefers the edge worker with the data for a task with a deadline, and cloud workers
+            for other tasks. A worker that would miss the deadline is only the last resort.
         group: The key, such as a tenant, whose tasks of this kind run one at a time by default; see
-            ``TaskQueue.limit``.
+            ``TaskQueue.limit``. It has up to 128 characters. A subtask does not inherit it.
         on_failure: A task of the same module and parameters, which runs if this one dies or is
-            cancelled.
+            cancelled. Each failure creates exactly one call, with the same arguments, ``priority``,
+            ``attempts`` and ``backoff``, and no other option. The failure of that call creates
+            none. After a cancellation, it can start before the cancelled function has stopped.
         detached: Whether the task continues if the task that submits it is cancelled.
     """
 

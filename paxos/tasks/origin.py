@@ -44,7 +44,7 @@ def decode_origin(fields: Sequence[Any] | None) -> Origin | LegacyOrigin | None:
     """Return the origin that a task's details or an outbox's response holds, if any."""
     if fields is None:
         return None
-    # Both are pairs, because workers of 0.8.0 accept no other shape.
+    # Both are stored as pairs, so the type of the second field tells them apart.
     module, second = fields
     return LegacyOrigin(module, second) if type(second) is int else Origin(module, second)
 

@@ -1,8 +1,8 @@
 """The payload of a task whose arguments can hold a ``datetime``: a map of the arguments by name.
 
-A worker of release 0.8.0 decodes only UTC offsets, refuses a name that is no parameter, and drops
-everything but the payload when it relays an enqueued task. So the time zones are in an additional
-first entry, under the name of the first argument. That worker keeps the later entry of the two.
+The arguments hold only UTC offsets. The time zones are in an additional first entry, under the name
+of the first argument, so a plain decoder sees only parameter names, and keeps the later entry of
+the two. A payload without that entry has no time zones.
 """
 
 from __future__ import annotations

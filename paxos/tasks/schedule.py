@@ -42,6 +42,23 @@ _CRON_MACROS = {
 class Schedule:
     """When a recurring task runs. Give either ``every`` or ``cron``.
 
+    A task's ID is the schedule's name and the time, such as ``daily@2030-01-31T05:30:00Z``. A task
+    log holds 2,000 schedules, and a cron expression has up to 200 characters.
+
+    **Daylight saving time.** Take ``30 2 * * *``. In spring, when the clocks skip 02:30, the task
+    runs at the moment of the change. In autumn, when 02:30 occurs twice, it runs once. These
+    adjustments do not apply if the minute or hour field starts with ``*``, so ``*/15 * * * *``
+    keeps running every 15 minutes.
+
+    **Time zone rules** are stored with the schedule, so that all replicas agree on them. If a
+    country changes its rules, update the system's ``tzdata``, or else the one from pip, on every
+    machine that calls ``schedule``. Then restart the program, whose next call replaces the stored
+    rules.
+
+    **Wrong clocks.** A schedule never goes back to an earlier occurrence. If most replicas' clocks
+    jump a year ahead and are then corrected, it does not run until that future date. To reset it,
+    call ``unschedule``, and then ``schedule`` again.
+
     Attributes:
         name: Identifies the schedule, and starts the IDs of its tasks.
         every: An interval. Occurrences are its multiples since the Unix epoch.

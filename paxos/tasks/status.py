@@ -15,6 +15,14 @@ _LATEST = datetime.max.replace(tzinfo=UTC)
 class TaskStatus:
     """The current state of a task.
 
+    A *blocked* task waits for its dependencies, or for a place in its group. A *waiting* one waits
+    for ``not_before``, a backoff or a deferral. A *ready* one waits for a worker, and a *claimed*
+    one is held by a worker. A task is *dead* if it is out of attempts, has failed permanently, is
+    past its deadline, or depends on a dead or cancelled task.
+
+    A task may be what kills its workers, so one that has lost two never runs beside another such
+    task.
+
     Attributes:
         state: "blocked", "waiting", "ready", "claimed", "done", "dead" or "cancelled".
         attempt: The number of attempts so far.

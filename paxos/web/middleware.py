@@ -25,9 +25,49 @@ class Bookmarks:
     bookmark, as a cookie and in the header ``Paxos-Bookmark``. A caller without cookies sends that
     header back. A bookmark that cannot be checked costs one read barrier.
 
-    In FastAPI and Starlette, it also covers the middleware that is added after it. A response to
-    ``GET`` that has a lifetime gets no bookmark that a cache could replay. One without a lifetime
-    gets ``Cache-Control: private, no-cache``.
+    In FastAPI and Starlette, it also covers the middleware that is added after it. Without a
+    lifespan, it can move in front of that middleware only at the first request, which is then
+    repeated with a 307 redirect if it has a bookmark. Add ``Bookmarks`` last to avoid this.
+
+    **Callers.** Not every response has the header, so send the latest one. After parallel requests,
+    send all their bookmarks, separated by commas. A request with ``Origin`` and no bookmark takes a
+    barrier. To avoid that, let the script send the header, and list it in your CORS settings as
+    allowed and as exposed. Within one site, ``credentials: "include"`` works too.
+
+    Bookmarks need no secret. A forged or malformed one costs one barrier, and the response replaces
+    it. So does one from another cluster or edge, from before a restore, or from a request whose
+    command had an unknown outcome. A bookmark reveals the log position, and so your write rate.
+
+    The cookie's name starts with ``paxos-``, and it is ``HttpOnly`` and ``SameSite=Lax``. A burst
+    of requests leaves at most 57 such cookies, which the next response deletes. A request with more
+    than 12 takes a barrier.
+
+    **Caches.** A cache would replay an old bookmark, so a response to ``GET`` or ``HEAD`` that has
+    used the cluster is either reusable or has a bookmark:
+
+    - If it has no lifetime, or the request has written, it gets the bookmark and ``Cache-Control:
+      private, no-cache``. An ``ETag`` still works, and ``no-store`` stays. A proxy's own header,
+      such as ``CDN-Cache-Control`` or ``X-Accel-Expires``, forbids storing it.
+    - If it has ``public`` or a lifetime, such as ``max-age`` or ``Expires``, it is unchanged, and
+      what the user has read in it does not advance the bookmark.
+    - If it has a lifetime and ``private``, it gets only the cookie.
+
+    **Limits.** Only ``max_age`` bounds the staleness in these cases:
+
+    - The response was lost, and its bookmark with it.
+    - A restore has lost the write, or it took effect after its unknown outcome and the next
+      barrier.
+    - The call is in a streamed body, a WebSocket or a background task. It obeys the request's
+      bookmark, but cannot advance it once the headers are sent. The same holds after the ``yield``
+      of a FastAPI dependency, unless that has ``scope="function"``.
+    - The call is in a thread that you have started. The bookmark is in a context variable, which
+      ``asyncio.to_thread`` and the frameworks' pools pass on. For ``run_in_executor`` or your own
+      pool, use ``contextvars.copy_context().run``.
+    - The cookie is over a day old, or from another host name.
+    - The responses to two parallel requests arrive in reverse order, and their log positions differ
+      by a multiple of 19. They then set the same cookie, and the older one stays. Unique names
+      would let a burst overflow the cookie header. ``Paxos-Bookmark`` has no such limit.
+    - ``client.config`` reads an edge's copy, which a barrier does not refresh.
 
     Args:
         app: The ASGI application.

@@ -39,6 +39,14 @@ def error_response(error: BaseException) -> tuple[dict[str, str], int]:
     ``paxos``. An error that the library does not define gets 500, or 504 if it is a timeout.
 
     The status describes the call that failed, and not earlier calls of the same HTTP request.
+
+    So a 503 does not undo what the route has written before. ``SubmitIncomplete`` gets 500, because
+    a part of its batch may have been applied. ``typed.RequestNotKnown`` gets 503, because it ends
+    with the deployment.
+
+    After a 504, a retry without an idempotency key may write twice. nginx's ``proxy_next_upstream
+    http_504`` and urllib3's ``status_forcelist`` repeat a ``PUT`` or ``DELETE``, and Envoy's retry
+    conditions ``5xx`` and ``gateway-error`` include 504.
     """
     status = _select_status(error)
     if status not in _DETAILS:

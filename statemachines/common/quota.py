@@ -36,7 +36,7 @@ SET_QUOTA_PERMISSION: Final = Ownership("", "the quota", (RequiredPermission("ad
 """The permission to set the quota.
 
 It is not a plain ``RequiredPermission`` because, below feature level 5, every caller must get the
-same "unknown command" error that older releases return.
+same "unknown command" error when the log is replayed.
 """
 
 _FORMAT = 1
@@ -78,7 +78,7 @@ class Quota(NamedTuple):
     def records(self, default: Quota) -> tuple[Fields, ...]:
         """Return the quota's snapshot records.
 
-        The default quota produces no record, so that older releases can read the snapshot.
+        The default quota produces no record, so a snapshot without one has the default.
         """
         return () if self == default else ((_RECORD_TAG, *self, None),)
 

@@ -34,7 +34,7 @@ The longest array joins two of a request: the conditions and operations of an ed
 """
 
 PORTABLE_ARRAY_ITEMS_MAX = 64
-"""The longest array that release 1.0.0 and earlier can restore."""
+"""The longest array that a peer at 1.0.0 can restore."""
 
 
 class SnapshotDamaged(ValueError):

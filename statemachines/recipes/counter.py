@@ -41,7 +41,10 @@ class Counter:
             raise RequestInvalid(str(failure)) from None
 
     async def add(self, number: int = 1) -> int:
-        """Atomically add ``number``, which may be negative, and return the new value."""
+        """Atomically add ``number``, which may be negative, and return the new value.
+
+        After ``OutcomeUnknown`` or a cancellation, it was added once or not at all.
+        """
         if type(number) is not int:
             raise TypeError(f"the number to add must be an int, not {type(number).__name__}")
         try:

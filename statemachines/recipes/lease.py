@@ -10,6 +10,8 @@ from statemachines.recipes.protocols import RecipeClient
 class Lease(LeasedResource):
     """A lease. Keys attached to it are deleted when it ends.
 
+    Writing a key again without a lease makes it permanent.
+
     Args:
         client: The client to use.
         seconds: The lease duration (TTL). The lease is renewed in the background.

@@ -95,6 +95,12 @@ class LeasedResource(ABC):
 
         If this raises, the resource is not held.
 
+        ``wait=0`` fails only if nothing is available. To find that out, a call always has 2 s for
+        its requests, and a request at the deadline has 1 s, so the call can end slightly late. If a
+        request went unanswered, the ``TimeoutError`` is also that request's error, such as
+        ``NoReplicaReachable``. A cancelled call waits up to 1 s for its cleanup, which then
+        continues in the background.
+
         Raises:
             TimeoutError: The resource was not available, or the cluster did not respond, within
                 ``wait`` seconds.

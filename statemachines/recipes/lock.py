@@ -17,6 +17,19 @@ from statemachines.recipes.wait_queue import join_queue, wait_for_turn
 class Lock(FencedResource):
     """A distributed lock with a fencing token. It is not reentrant.
 
+    The client renews the lease after a third of its duration, so a renewal has a little over half
+    of it to succeed. If the leader hangs, the client waits 2 s before it tries another replica,
+    which is too long for a lease of 3 s. If you raise ``election_timeout_s``, add twice as much to
+    the lease. The holder treats the lease as lost once 90 % of it passes without a renewal,
+    including any time for which the machine was suspended.
+
+    Renewals, acquisitions and releases go ahead of the client's queued writes, so bulk traffic does
+    not expire a lease. Acquisitions and releases do wait for earlier ``submit_nowait`` commands,
+    which the lock may have to protect. Each waiter uses one of its client's ``watches_max``
+    watches.
+
+    The tokens of ``shared`` holders are not ordered.
+
     Args:
         client: The client to use.
         name: The lock's name, such as ``site-7/calibration``.

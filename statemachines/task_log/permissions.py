@@ -155,7 +155,7 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
 def _gate_new_fields(tasks: object) -> Iterator[FeatureGate]:
     """Yield a gate if an unvalidated task has the fields of feature level 13.
 
-    A replica of the previous release rejects such a command as malformed, whoever has sent it.
+    A node at level 12 rejects such a command as malformed, whoever has sent it.
     """
     if type(tasks) is tuple and any(
         type(each) is tuple and len(each) == len(fmt.TaskSpec._fields) for each in tasks

@@ -107,6 +107,11 @@ class MemoryOutbox:
 class FileOutbox:
     """An outbox on disk.
 
+    It keeps a finished task from running again if the worker crashes before the cluster has the
+    result. The next worker of this name reports the stored results before it registers, and the
+    cluster accepts them if the claim's lease has not expired. A flipped bit in the last stored
+    results looks like an interrupted write, so those are dropped, and their tasks run again.
+
     Args:
         directory: A dedicated directory. It is created if missing, and locked until ``close``.
         owner: Identifies the cluster and node. A file with another owner's reports is rejected,

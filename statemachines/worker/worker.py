@@ -124,6 +124,9 @@ def _ignore_event(_event: WorkerEvent) -> None:
 class TaskWorker:
     """A worker that runs the tasks placed on one node until it is stopped. It can run only once.
 
+    While its functions take less than 20 ms, it prefetches tasks, and releases those that have not
+    started after 0.2 s. For a distant worker, these two times grow to one and four round trips.
+
     Args:
         log: The task log.
         node: The node's properties. Its lease duration also applies to every claim.

@@ -84,6 +84,38 @@ def app_test(
                 await asyncio.gather(buy(web, "ann"), buy(web, "bob"))
             assert len((await web.get("/orders")).json()) == 1
 
+    Here, ``open_node`` and ``open_client`` ignore their URLs, directories, certificates and
+    archive. ``near=2`` names the second node, and any other URL the last one. Fixtures are set up
+    once for all runs.
+
+    **What is simulated.** Clocks, sleeps and timeouts are virtual, and start on 2030-01-01.
+    ``random``, ``secrets``, ``uuid4`` and ``os.urandom`` follow the seed. ``print`` and ``logging``
+    go to the timeline. ``def`` routes, ``to_thread`` and executors use real threads, of which only
+    one runs at a time, until it ends or waits without a timeout for a ``Future`` or an ``Event``. A
+    ``def`` task runs without interruption. A call that blocks the thread, such as a contended
+    ``threading.Lock``, fails the test after 20 s of real time. A killed asyncio process runs no
+    more code. Under trio, its ``finally`` blocks run, but nothing that they send arrives.
+
+    **A pass says nothing about these:**
+
+    - Races between the threads of one process, because they take turns.
+    - Whether a process pool can pickle its jobs, and the ``initializer`` and ``max_workers`` of a
+      pool that was created before the test began.
+    - State that a library keeps in its own globals, such as an in-memory cache. All instances share
+      it.
+    - The formation of a cluster, ``shared=True`` handovers, TLS, ACL identities, archives and
+      edges.
+    - Sockets, threads, clocks and randomness of compiled code, such as NumPy's ``default_rng()``.
+    - A rolling deployment. To run old and new code side by side, let the function that creates the
+      application choose by ``world.process_name``.
+
+    **Failures** are shrunk to the fewest faults that the search finds in 20 s of CPU time. The
+    report says so if that time ran out, or if a second run went another way, for example because
+    your code iterates over a set. The test raises ``InsufficientCoverage`` if no request was sent
+    under faults, no fault had an effect, no command succeeded, or every HTTP request there failed.
+    So it does if a path gives only statuses from 500 on even without a fault, because a route that
+    always hangs would otherwise pass.
+
     Args:
         function: The test, if the decorator has no arguments.
         machines: For an application that only opens clients, the state machine factories by name.

@@ -35,6 +35,12 @@ class World:
     Every process imports its own copy of your modules, and so has its own locks and caches. The
     arguments of its function, and the variables of an enclosing function, are shared: use them to
     observe it. A process that is killed runs again from the start.
+
+    A module is yours if it is outside ``site-packages`` and the packages of ``pip --target``, or if
+    its package imports ``paxos``. That includes the test's own file. Other libraries,
+    ``os.environ`` and files are shared by all processes and runs. Each process has its own classes,
+    so compare objects from different processes by their fields. The test warns if it gives one lock
+    or cache, or one object with methods of your modules, to several processes.
     """
 
     def __init__(self, run: AppRun) -> None:
@@ -52,6 +58,34 @@ class World:
         """Start instances of an ASGI application, and wait for the end of their startup.
 
         If the application opens a node, its instances form the cluster.
+
+        The load balancer picks a random instance for each request. To choose one, use a URL such as
+        ``http://web-2/orders``. For a second user with other cookies, create
+        ``httpx.AsyncClient(base_url="http://web")``. A fake of an outside service can be served
+        under its host name, as in ``name="api.example.com"``. It can be killed, so keep its data in
+        variables of the test.
+
+        The status is 502 if the instance dies or is disconnected, 503 if none is up, and 504 after
+        60 s. A route that raises one of the library's errors, a ``TimeoutError`` or an error of
+        httpx answers 500. A streamed response that a fault cuts off raises ``httpx.ReadError``.
+        Such a status must not hide a bug, so these fail the test:
+
+        - Any other exception that leaves a route or a background task, even if the framework only
+          logs it.
+        - The status 500 after such an exception, even if a middleware has caught it, and any status
+          from 500 on after it was logged as an error. To answer 500 on purpose, raise your
+          framework's ``HTTPException``, with ``from None`` inside an ``except`` block. To wrap an
+          error that faults cause, use ``raise ... from error``.
+        - A response that a real server refuses: none at all, an invalid status or header, a body
+          with the status 204 or 304, or one that differs from its ``Content-Length``.
+        - An exception in a lifespan's shutdown. After a run without faults, one idle instance of
+          each service shuts down.
+
+        FastAPI, Starlette, Quart and Falcon need no setup. Litestar needs ``logging_config=None``,
+        because its default logging starts a thread. For Django, serve the ``application`` of
+        ``asgi.py``, and call the async client from a ``def`` view through ``async_to_sync``.
+        Django's settings and app registry exist only once, so ``AppConfig.ready`` runs once, and
+        modules with models belong in ``shared_modules``.
 
         Args:
             app: A module-level application, or a function that each instance calls to create one.
@@ -127,6 +161,21 @@ class World:
         """Inject faults during the block. On exit, end them and wait until all servers are up.
 
         Prepare data before the block, and check the outcome after it.
+
+        The first run has no faults. Each of the others has up to four, which last from 0.3 to 20 s:
+
+        - "delay" holds the messages to or from one process, while its timeouts and leases expire.
+        - "disconnect" resets the connections of one process, and refuses new ones.
+        - "partition" cuts a node off from the other nodes, but not from clients and HTTP requests.
+        - "kill" ends a process or node, which restarts later. The test itself is never killed.
+        - "power cut" ends one process or all nodes without closing their connections. They lose
+          what they have not synced.
+        - "stale read" gives every read with ``max_age`` the oldest answer that it may get. That
+          comes from a replay of the log, so ``open_node`` needs factories in ``machines``.
+        - "lost lease" kills a worker after a task has run, and before its report arrives. It
+          strikes only workers that ``serve`` or ``start`` runs.
+
+        The last two are drawn only if the first run has such reads or reports inside the block.
 
         Raises:
             RuntimeError: Another block is active.

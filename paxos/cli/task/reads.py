@@ -182,7 +182,8 @@ async def _show_live(
 def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool) -> None:
     """Show one task.
 
-    The arguments and the result of a Python task are shown as JSON.
+    The arguments and the result of a Python task are shown as JSON. A date, Decimal or UUID appears
+    as a string, and bytes as {"base64": ...}.
 
     Exits with status 1 if the task does not exist, or if --raw is given and it has no result.
     """

@@ -37,7 +37,7 @@ def is_python_task(task: Task) -> bool:
 def python_values(task: Task) -> dict[str, Any]:
     """Return a task's ``arguments`` and ``return_value`` as JSON data, as far as it has them."""
     spec, values = task.spec, {}
-    # Below feature level 9, a Python task has no details, but its payload is still a map.
+    # A stored Python task may have no details, but its payload is still a map.
     if not is_python_task(task) and (spec.keeps_id or not spec.payload):
         return {}
     with suppress(*_DECODING_ERRORS):

@@ -277,6 +277,13 @@ def worker(
     with --processes, and otherwise in threads and asyncio. With --exec, the worker runs a program
     for each task.
 
+    The worker runs the tasks that MODULE and its submodules define. It skips those that MODULE
+    imports from elsewhere, unless they are in its __all__, or it defines none of its own.
+
+    When a task in a child process is cancelled or times out, it gets SystemExit, and has 2 s for
+    its finally blocks and atexit hooks. Then the child and its descendants are killed. The worker
+    cancels any alarm or interval timer that a task leaves behind.
+
     The program receives the task's payload on standard input. If it exits with status 0, its
     standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
     or a timeout, fails the attempt; the last line of standard error is recorded as the reason.
@@ -292,7 +299,11 @@ def worker(
 
     The fencing token increases with each claim of a task. Pass it to external systems, and have
     them reject a lower token. A program is terminated if its claim is lost, or if its worker is
-    killed or suspended.
+    killed or suspended for half of its lease. But a worker that cannot reach the cluster keeps its
+    programs running, so another attempt may run at the same time. If the program cannot be started,
+    its task moves to another worker without using an attempt.
+
+    Keep --lease above a few election timeouts. Renewal costs three writes per lease period.
 
     On SIGTERM or SIGINT, the worker waits for running tasks and exits with status 0. A second
     signal makes it release them to other workers and exit with status 130. While no replica is
