@@ -13,7 +13,7 @@ from paxos import typed
 async def lifespan(app: FastAPI):
     async with paxos.open_node(
         machines={"shop": machine},
-        builtins=True,  # also run the task queue, which the next chapter needs
+        builtins=True,  # also run the task queue
         shared=True,  # any number of worker processes can use this replica
         exit_on_failure=True,  # if the disk fails, end the process
     ) as node:

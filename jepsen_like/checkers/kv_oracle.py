@@ -35,7 +35,7 @@ SEQUENTIAL_LEASE_ID_MAX = 2**20
 """Workloads choose lease IDs well below this number, or far out of the counter's way."""
 
 UNKNOWN_FORMAT_ERROR = "malformed: unknown format; this node knows format 1"
-"""The result of every format 2 command on release 0.5.0, and so at every level below 7."""
+"""The result of every format 2 command at a feature level below 7."""
 
 Response = bytes | CommandFailed
 
@@ -79,7 +79,7 @@ def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
 
 
 def is_native(command: Command) -> bool:
-    """Return whether release 0.5.0 knows a command."""
+    """Return whether a command has format 1, which every feature level knows."""
     return isinstance(command, NativeCommand) or (
         isinstance(command, NativeWrite) and command.format == fmt.FORMAT
     )
@@ -102,7 +102,7 @@ class KvOracle:
         # Live IDs that a native client may hold from the past.
         self._reused_lease_ids: set[int] = set()
         # Leased keys from before ``_has_etcd_command``.
-        self._legacy_leased_keys: list[kv.KeyValue] = []
+        self._native_leased_keys: list[kv.KeyValue] = []
         self._has_etcd_command = False  # whether one of etcd's commands has succeeded
 
     # --- time ---
@@ -162,7 +162,7 @@ class KvOracle:
             self._has_etcd_command = True
             self.model.reserve_first_revision()
         if not self._has_etcd_command:
-            self._legacy_leased_keys = [
+            self._native_leased_keys = [
                 each for each in self.model.states[-1].values() if each.lease
             ]
 
@@ -284,8 +284,8 @@ class KvOracle:
     def _strip_superseded_leases(self) -> None:
         """Versions from before etcd's first command lose their lease when they are superseded."""
         states, changed = self.model.states, self.model.changed
-        for old in [each for each in self._legacy_leased_keys if states[-1].get(each.key) != each]:
-            self._legacy_leased_keys.remove(old)
+        for old in [each for each in self._native_leased_keys if states[-1].get(each.key) != each]:
+            self._native_leased_keys.remove(old)
             unleased_entry, at = {old.key: replace(old, lease=0)}, old.mod_revision
             states[:] = [
                 each | unleased_entry if each.get(old.key) == old else each for each in states

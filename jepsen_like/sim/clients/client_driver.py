@@ -165,8 +165,8 @@ class ClientDriver:
 
     def connected(self, link: ClientLink) -> None:
         """Handle an established connection."""
-        # Every third client ignores the limit in the handshake, as those of release 0.8.0 do, so
-        # that the replicas' refusal is tested too.
+        # Every third client ignores the limit in the handshake, so that the replicas' refusal is
+        # tested too.
         limit = self._world.plan.limits.session_requests_max if self.number % 3 else None
         self._handle(Connected(str(link.node.voter), session_requests_max=limit))
 

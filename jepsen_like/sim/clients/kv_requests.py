@@ -19,7 +19,7 @@ from statemachines.edge_config.kv import requests
 from statemachines.edge_config.kv import types as kv
 
 PATH_KEYS = (b"a", b"a/b", b"a/c", b"b", "é".encode())
-"""Keys that every release can name."""
+"""Keys that are valid at every feature level."""
 NON_PATH_KEYS = (
     b"\0",
     b"/a",

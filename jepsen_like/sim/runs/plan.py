@@ -73,7 +73,7 @@ SNAPSHOT_PROBABILITY = 0.6
 """Fraction of eligible seeds that take very frequent snapshots."""
 
 EARLIER_RELEASE_PROBABILITY = 0.1
-"""Fraction of seeds that start on an earlier release; see ``admin.release_upgrade``."""
+"""Fraction of seeds that start below ``FEATURE_MIN``; see ``admin.release_upgrade``."""
 
 DOUBLE_WEIGHT_FAULTS = ("dying leader", "bit rot")
 """Faults with double weight, because their effect depends on what the target has in flight."""
@@ -108,7 +108,7 @@ LONG_LINKS_PROBABILITY = 0.2
 """Fraction of eligible seeds of the default profile in which catch-up takes several frames."""
 
 DUEL_PROBABILITY = 0.5
-"""Fraction of seeds whose nodes do not wait for each other's campaigns, as in 0.8.0.
+"""Fraction of seeds whose nodes do not wait for each other's campaigns.
 
 Safety must not depend on that wait, which hides the bugs that need two concurrent ballots.
 """
@@ -142,7 +142,7 @@ KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
 
 KV_UPGRADE_PROBABILITY = 0.3
-"""Fraction of those that start on a release without etcd's operations."""
+"""Fraction of those that start at a feature level without etcd's operations."""
 
 # The last feature levels whose rules differ for each workload, so that its log has both.
 _LEVEL_WITHOUT_ETCD, _LEVEL_WITHOUT_SCHEDULER, _LEVEL_WITHOUT_TASK_ISOLATION = 6, 7, 8
