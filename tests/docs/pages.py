@@ -19,15 +19,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 GUARANTEE_TESTS = ROOT / "tests" / "guarantees.md"
 
-CHAPTERS = (
-    ROOT / "docs/start/tutorial.md",
-    *(
-        ROOT / "docs/start/tutorial" / f"{name}.md"
-        for name in ("test", "http", "tasks", "replicate", "upgrade", "restore", "faults")
-    ),
-)
-"""The tutorial's pages, which run in this order in one session."""
-
 FENCED = re.compile(r"^( *)(```+).*?^\1\2$", re.MULTILINE | re.DOTALL)
 _FENCE = re.compile(r"^(?P<indent> *)(?P<fence>`{3,})(?P<language>[\w+-]*)\s*$")
 _COMMENT = re.compile(r"^ *<!-- (?P<key>[a-z ]+): (?P<value>.+) -->$")

@@ -1,8 +1,8 @@
 """Every test that the manual names exists, and every section of the guarantees has a test.
 
 A page names a test in backticks, as ``tests/area/file.py::test_name`` or by the name alone. Each
-section of ``docs/start/guarantees.md``, except those under "Not promised", needs a section with the
-same title in ``tests/guarantees.md`` that names a test.
+section of ``docs/start/guarantees.md``, except those under "What we do not do", needs a section
+with the same title in ``tests/guarantees.md`` that names a test.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def sections_without_tests(guarantees: str, test_list: str) -> list[str]:
     for heading, body in _sections(guarantees):
         level = len(heading) - len(heading.lstrip("#"))
         if level <= promised_not_at:
-            promised_not_at = level if "not promised" in heading.lower() else 7
+            promised_not_at = level if "what we do not do" in heading.lower() else 7
         silent = level == 1 or promised_not_at < 7 or not body.strip()
         if not silent and heading.lstrip("#") not in tested:
             unheld.append(heading)
@@ -86,7 +86,7 @@ def test_citation_of_a_missing_test_is_detected() -> None:
 
 
 def test_guarantee_without_a_test_is_detected() -> None:
-    text = "# All\nintro\n## Held\nwords\n## Loose\nwords\n## Not promised\n### Speed\nwords\n"
+    text = "# All\nintro\n## Held\nwords\n## Loose\nwords\n## What we do not do\n### Speed\nwords\n"
     tests = "### Held\n`test_a_b_c`\n### Loose\nwords\n"
     assert sections_without_tests(text, tests) == ["## Loose"]
     assert sections_without_tests(text + "## Later\nwords\n", tests) == ["## Loose", "## Later"]

@@ -12,13 +12,7 @@ import pytest
 
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels
 from tests.docs.consoles import OutputMismatch
-from tests.docs.pages import (
-    CHAPTERS,
-    ROOT,
-    PageInvalid,
-    output_matches,
-    pages,
-)
+from tests.docs.pages import ROOT, PageInvalid, output_matches, pages
 from tests.docs.running import run_blocks, run_page
 from tests.docs.terminals import terminal
 
@@ -37,11 +31,7 @@ def require_shell(shell: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "page",
-    [
-        page
-        for page in pages()
-        if page_name(page) not in CLEAN_INSTALL_PAGES and page not in CHAPTERS
-    ],
+    [page for page in pages() if page_name(page) not in CLEAN_INSTALL_PAGES],
     ids=page_name,
 )
 def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path) -> None:
@@ -64,12 +54,7 @@ def test_first_pages_run_as_written_in_an_interactive_shell(
     require_shell(shell)
     require_wheels()
     with terminal(tmp_path, shell, from_nothing=True) as session:
-        for chapter in CHAPTERS if page in CHAPTERS else [page]:
-            try:
-                run_blocks(chapter.read_text(encoding="utf-8"), session)
-            except (OutputMismatch, PageInvalid) as error:
-                error.add_note(f"in {page_name(chapter)}")
-                raise
+        run_blocks(page.read_text(encoding="utf-8"), session)
 
 
 def install_wheel() -> str:

@@ -1,12 +1,13 @@
 """The tutorial builds ``examples/shop``, in commands that can be pasted.
 
-``test_pages.py`` runs the chapters.
+``test_pages.py`` runs its commands.
 """
 
 import re
 import subprocess
 import sys
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -17,30 +18,37 @@ from paxos import typed
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES
 from tests.docs.consoles import console
 from tests.docs.edits import after_edit, edited_file
-from tests.docs.pages import CHAPTERS, ROOT, Block, Command, blocks_of, commands_of
+from tests.docs.pages import ROOT, Block, Command, blocks_of, commands_of
 
 SHOP = ROOT / "examples" / "shop"
-SERVICE = ("shop.py", "app.py", "test_shop.py", "test_orders.py", "test_faults.py")
+TUTORIAL = ROOT / "docs/start/tutorial.md"
 
 
-def blocks_in(*pages: Path) -> list[Block]:
-    return [block for page in pages for block in blocks_of(page.read_text(encoding="utf-8"))]
+def blocks_in(page: Path) -> list[Block]:
+    return blocks_of(page.read_text(encoding="utf-8"))
 
 
-def test_edits_of_all_chapters_produce_the_example() -> None:
+def without_repair(source: str) -> str:
+    """Return the example's ``shop.py`` without ``Repair``, which the tutorial does not build."""
+    start = source.index("@dataclass(frozen=True)\nclass Repair(")
+    source = source[:start] + source[source.index("def machine(") :]
+    return source.replace("from typing import Literal\n", "").replace(" Repair,", "")
+
+
+def test_edits_produce_the_example() -> None:
     files: dict[str, str] = {}
-    for block in blocks_in(*CHAPTERS):
+    for block in blocks_in(TUTORIAL):
         if name := edited_file(block):
             files[name] = after_edit(block, files.get(name, ""))
-    for name in (*SERVICE, "helpers.sh"):
-        assert files[name] == (SHOP / name).read_text(encoding="utf-8")
+    assert files["shop.py"] == without_repair((SHOP / "shop.py").read_text(encoding="utf-8"))
+    assert files["test_shop.py"] == (SHOP / "test_shop.py").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
-def test_bug_that_chapter_2_suggests_gives_the_report_that_it_shows(tmp_path: Path) -> None:
-    blocks = blocks_in(*CHAPTERS[:2])
+def test_suggested_bug_gives_the_report_that_the_tutorial_shows(tmp_path: Path) -> None:
+    blocks = blocks_in(TUTORIAL)
     files = {block.comments["save"]: block.text for block in blocks if "save" in block.comments}
-    bug, report = blocks[-2:]
+    bug, report = next(pair for pair in pairwise(blocks) if pair[1].language == "text")
     files["shop.py"] = after_edit(replace(bug, comments={"edit": "shop.py"}), files["shop.py"])
     shown = ("...", *report.text.splitlines(), "...")
     with console(tmp_path) as session:
@@ -77,14 +85,7 @@ def test_repair_needs_an_administrator_and_rejects_a_stale_or_invalid_record() -
     assert repair("stock", "lamp", 4, None) == {}
 
 
-def test_overview_links_to_every_chapter_in_the_order_in_which_they_are_run() -> None:
-    overview, *later = CHAPTERS
-    linked = re.findall(r"^\| \d\. \[.*\]\((.*)\)", overview.read_text("utf-8"), re.MULTILINE)
-    assert [overview.parent / link for link in linked] == later
-    assert set(later) == set((ROOT / "docs/start/tutorial").glob("*.md"))
-
-
-@pytest.mark.parametrize("page", sorted({*CHAPTERS, *map(ROOT.joinpath, CLEAN_INSTALL_PAGES)}))
+@pytest.mark.parametrize("page", [ROOT / name for name in CLEAN_INSTALL_PAGES])
 def test_first_pages_have_no_job_number_sed_comment_or_hidden_command(page: Path) -> None:
     # An interactive zsh passes a comment to the command as arguments, which may go unnoticed.
     consoles = [block for block in blocks_in(page) if block.language == "console"]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.docs.clean_install import CLEAN_INSTALL_PAGES, require_wheels
 from tests.docs.consoles import OutputMismatch
-from tests.docs.pages import CHAPTERS, ROOT, blocks_of, commands_of
+from tests.docs.pages import blocks_of, commands_of
 from tests.docs.running import run_blocks, run_page
 from tests.docs.terminals import terminal
 from tests.golden.release import LATEST
@@ -17,7 +17,14 @@ from tests.upgrade.upgrade_steps import CHANGED_OUTPUT, edited
 pytestmark = pytest.mark.slow
 
 PAGES = LATEST.files(r"README\.md|docs/.*\.md")
-TUTORIAL = [str(page.relative_to(ROOT)) for page in CHAPTERS]
+TUTORIAL = [
+    "docs/start/tutorial.md",
+    *(
+        f"docs/start/tutorial/{name}.md"
+        for name in ("test", "http", "tasks", "replicate", "upgrade", "restore", "faults")
+    ),
+]
+"""The pages of the release's tutorial, which run in this order in one session."""
 
 
 def programs_in(text: str) -> list[object]:
