@@ -29,8 +29,8 @@ def test_core_marks_every_rule_and_no_other():
     assert {name for mark in marks for name in mark.split(", ")} == set(RULES)
 
 
-def test_proof_page_counts_the_rules_and_the_counterexamples():
-    page = " ".join((ROOT / "docs/consensus/proof.md").read_text().split())
+def test_protocol_page_counts_the_rules_and_the_counterexamples():
+    page = " ".join((ROOT / "docs/consensus/protocol.md").read_text().split())
     count = (ROOT / "spec/scenarios.py").read_text().count("\n@counterexample\n")
     assert f"all {len(RULES)} rules" in page
     assert f"For {count} rules" in page
