@@ -18,7 +18,7 @@ Integers are big-endian::
     path padded with zeros (empty if it does not fit), CRC-32
 
 The CRC covers the owner's digest, the file ID and the path. A log has no mark before its first
-start, or if it is from a release before 2.0. Its segment headers say whether it must have one.
+start, and a stored log may lack one. Its segment headers say whether it must have one.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ class SegmentHeader:
         previous_end_offset: The previous segment's end offset. Data at or after it is ignored.
         owner: The digest of the identity that owns the log.
         has_end_mark: Whether the log had an end mark when this segment began. The field takes a
-            byte that is padding in releases before 2.0, so they read and write the same format.
+            byte that a node of 1.1.0 treats as padding, so both use the same format.
     """
 
     number: int

@@ -195,7 +195,7 @@ def find_caches(disk: ReadableDisk, directory: Path) -> dict[str, int]:
 
 
 def _name_prefix(snapshot: SnapshotName) -> str:
-    # A purge by release 0.9.0 also deletes the files whose names begin like a snapshot's.
+    # Stored caches have this prefix, so it is part of the format.
     return f"snapshot-{snapshot.through:019d}-{snapshot.size}-{snapshot.digest.hex()}."
 
 

@@ -74,17 +74,37 @@ def doctor(target: Target) -> None:
     """Check this machine and the cluster for problems.
 
     Checks disks, clocks, open file limits, ports, addresses and certificates on this machine, and
-    the health of the reachable replicas. Run it on each machine, with the node's variables.
-    It fails if other machines can use a node without authentication.
-    Addresses and certificates are checked once the node has run. It reads back what a restore
-    from the archive needs, and changes nothing. If the node is down or hangs, it reads the data
-    directory, and names the command that may be the cause.
+    the health of the reachable replicas. Run it on each machine, with the node's variables. It
+    fails if other machines can use a node without authentication. Addresses and certificates are
+    checked once the node has run. It reads back what a restore from the archive needs, and changes
+    nothing. If the node is down or hangs, it reads the data directory, and names the command that
+    may be the cause.
 
     It lists each tuning key that some node sets, with its value and its source on every node. With
     --json, it lists the keys that have their defaults too.
 
-    Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
-    A stopped cluster is one, except before the first start of this machine's node.
+    Problems are printed first, each with a suggested fix. Exits with status 1 if there are any. A
+    stopped cluster is one, except before the first start of this machine's node.
+
+    "stalls" shows the longest stalls of the last ten minutes, by cause. A stall is a heartbeat that
+    is at least 0.1 s late, and one of a second is a problem. "state size" warns unless the election
+    timeout allows 1 s for every 2.5 million items of a dictionary. It counts only the top-level
+    dictionaries of typed state machines.
+
+    "speed" compares the nodes, and needs half a minute of load to find a problem. A follower that
+    is catching up after an outage can look like one with a slow link. A slow follower delays the
+    reads through it, and a failover if no other node can lead. A distant leader is accepted if it
+    has the highest priority.
+
+    The cluster itself replaces a leader whose link is slow only if a transfer lasts over 2 s, and
+    the followers have fast links to each other. They give the leader as long as they would need to
+    send 4 MiB, so at 20 Mbit/s with round trips of 100 ms, the failover can exceed 5 s. If the new
+    leader's link also degrades within a minute, that leader stays. A traffic shaper that lets
+    bursts of 64 KiB pass can cause one needless election.
+
+    A leader whose fsyncs stay slow for about 2 s steps down, if enough other voters for a quorum
+    are five times faster. Its priority does not bring the leadership back until one of its votes is
+    fast again, which takes a write.
     """
     fetch = partial(fetch_statuses, target, use_full_timeout=True)
     responses = wait_for_reconnection(lambda: run(fetch))
@@ -238,7 +258,7 @@ def _check_before_start(settings: NodeSettings) -> Iterator[PreflightResult]:
 def _read_archive(target: Target, responses: Sequence[NodeResponse]) -> Iterator[PreflightResult]:
     document = cluster_document(target.cluster, responses)
     if archive := document["archive"]:
-        # Release 1.1.0 reports no slot, but it verifies only an archive that has one.
+        # A node of 1.1.0 reports no slot, but it verifies only an archive that has one.
         through = archive.get("archived_through", int(archive.get("verified_s") is not None))
         yield check_restorable(archive["location"], document["cluster_id"], through)
 

@@ -69,6 +69,11 @@ def incident_command(
     Each node records its recent events in events.jsonl in its data directory. This command reads
     those files, prints the faults and leaders that they show, and searches for the smallest
     simulated run with the same sequence of leaders. Exits with status 1 if it finds none.
+
+    It recognizes processes that exited or stalled, and network partitions between nodes. The
+    machines' clocks must agree to within a fraction of a second. With more than about six
+    elections, the search can run for several minutes and find nothing, so narrow the window with
+    --last.
     """
     from jepsen_like.sim.runs import incident
     from jepsen_like.sim.runs import replay as cases

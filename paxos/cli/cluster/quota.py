@@ -49,15 +49,30 @@ def quota(
 ) -> None:
     """Show or set the storage quota of a state machine.
 
-    The state is the current keys and values, or the unfinished tasks. When the state reaches its
-    limit, commands that add data are refused; reads and deletes still work.
+    The state is the current keys and values, or the unfinished tasks. Each key or task is charged
+    its size plus 256 bytes. At the limit, commands that add data are refused, and so are new locks,
+    because a lock creates a key. Reads, deletes, lease renewals and overwrites that add no bytes
+    still work. Workers can finish their tasks, and edges keep their pending writes.
 
     The history is the overwritten and deleted values, or the finished tasks. When the history
     exceeds its limit, the oldest entries are discarded. Every replica keeps both state and history
-    in memory.
+    in memory. History is also limited by count, by default to 10,000 revisions of the store (see
+    `paxos config compact`), 32,768 changes of the task log and 100,000 finished tasks.
+
+    If etcd clients use the store, the newest revision that overwrites or deletes more than 4 MiB is
+    exempt from the history quota for 60 s, so that watchers can finish reading it. Edges do not
+    exempt it.
 
     A typed state machine has a quota only for its idempotency keys and their results. At the limit,
     commands with new keys are refused.
+
+    An idempotency key is charged 176 bytes plus its encoded result. The usage includes expired keys
+    until later keyed commands remove them, eight at a time.
+
+    No quota covers the following buffers, so a node's memory grows after its start even at a
+    constant state. It holds the log since its last snapshot, and up to 10,000 slots or 8 MiB before
+    that. It keeps 5 MiB of recent results and digests, and an index of watches. It also keeps up to
+    10,000 sessions of crashed clients, each with up to 1 KiB of results after 10 minutes.
     """
     if 0 in (state, history, keys):
         raise click.UsageError("a limit must be at least 1 byte")

@@ -87,14 +87,19 @@ def status(target: Target, check: bool) -> None:
     "lag" is the replication lag: the number of decided slots that a replica has yet to apply. A
     slot counts as decided if any responding replica reports it so. "snapshot" is the slot of the
     replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
-    hash of the state). Members that joined after the cluster file was written are included.
-    A fingerprint of each node's code and the versions of your state machines follow the table. For
-    an edge, the table shows its uplink, an upper bound on the staleness of its copy, and its
-    pending writes and sent commands.
+    hash of the state). Members that joined after the cluster file was written are included. A
+    fingerprint of each node's code and the versions of your state machines follow the table. For an
+    edge, the table shows its uplink, an upper bound on the staleness of its copy, and its pending
+    writes and sent commands.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
-    They include the edge sites whose sent commands are held, as of their last reports.
-    Exits with status 7 if replica states have diverged.
+    They include the edge sites whose sent commands are held, as of their last reports. Exits with
+    status 7 if replica states have diverged.
+
+    A voter is "cut off" if it responds to this command, but exchanges no heartbeats with the
+    leader. --check waits up to 3 s for it, because it may only have restarted. A disk hangs if an
+    fsync has not returned for 5 s. Differing code does not fail the check, because it is normal
+    during a deployment.
     """
     responses = wait_for_reconnection(lambda: run(fetch_statuses, target))
     document = cluster_document(target.cluster, responses)

@@ -32,6 +32,22 @@ def archive() -> None:
     """Take over the archive, or accept its gaps.
 
     Both commands write to the archive themselves, so run them with a node's credentials for it.
+
+    The leader uploads the log about once a second. If it has not uploaded a write after 3 s,
+    another node does, so the archive stays at most 5 s behind, even through a failover. A snapshot
+    follows each deployment, so that restoring a later time needs only the new code.
+
+    With a retention of 7 days, the archive keeps the newest snapshot that is at least 7 days old,
+    and everything after it. Age is the time that the cluster has run, so a wrong clock deletes
+    nothing.
+
+    Uploads to a directory stop while it has less than 1 GiB free. If its volume is not mounted, the
+    nodes report that, and write nothing into the empty mount point.
+
+    An S3 provider must support `start-after` in ListObjectsV2, because the end of each listing is
+    confirmed: one that is cut short would restore too little. A restore needs only to list and get.
+    But a location counts as empty only if a temporary object, zz-listing-probe-*, can be written
+    there and is listed.
     """
 
 
@@ -40,11 +56,24 @@ def archive() -> None:
 def take_over(target: Target) -> None:
     """Make this cluster the only one that writes its archive.
 
+    Only nodes with the archive's current owner key write to it. A node's key is valid only in its
+    own directory and at its own address, so a copy of the data directories uploads nothing. Members
+    pass the key to each other, so a failover, a new node or the move of one node needs no step.
+
     A cluster that has moved as a whole looks like a copy, and stops archiving until you run this.
-    So does one whose archive has disappeared; this starts the archive again.
+    So does a cluster of one with a new URL or disk, and a cluster whose secret was replaced without
+    a rotation. If the archive has disappeared, this starts it again.
 
     If the archive has an owner, the command first watches it for 150 s, and refuses if that
-    deployment is still running. It cannot tell a move from a copy whose original is stopped.
+    deployment is still running. It cannot tell a move from a copy whose original is stopped, has no
+    leader or cannot reach the archive.
+
+    The store must enforce conditional puts, as S3 does. Otherwise two deployments that start
+    together could both write, and `paxos status` warns about that.
+
+    A block-level clone of a disk that runs at the same addresses has a valid key until the original
+    has run for two more minutes. A clone that starts sooner can take over the archive, and the
+    original then reports that.
     """
     files = _open(target)
     status = _wait_until(target, lambda s: s["error"] or s["has_conditional_puts"] is not None)
@@ -68,6 +97,10 @@ def accept_gaps(target: Target) -> None:
 
     A gap fails `paxos status --check` until it expires or you accept it. Those times still cannot
     be restored, and a later gap is reported again.
+
+    The leader checks every minute that the files for the latest state exist, and slowly rereads the
+    archive. If a file is corrupt or missing, it uploads a new snapshot. The times that needed the
+    lost file remain a gap.
     """
     files = _open(target)
     gaps = [[*map(timestamp_text, gap)] for gap in _change(lambda: admin.accept_gaps(files))]

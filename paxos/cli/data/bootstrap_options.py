@@ -58,7 +58,7 @@ class ClusterSpec:
         """Return the old cluster file, with TLS if anything shows that the cluster had it.
 
         No single source is enough: a cluster file may be older than the cluster's secret, and a
-        backup of an earlier release records nothing, so that only this command's settings are left.
+        backup may record no protection, so that only this command's settings are left.
 
         Args:
             template: The settings for the new cluster.
