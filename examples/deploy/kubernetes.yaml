@@ -75,7 +75,8 @@ spec:
             # - {name: PAXOS_ARCHIVE, value: "s3://bucket/shop"}
             # - {name: PAXOS_RESTORE, value: latest}
             # Certificates can replace the secret and its volume.
-            # Mutual TLS with one bundle:
+            # Mutual TLS with one bundle from `paxos cert init --shared ca`, after
+            # `kubectl create secret generic paxos-tls --from-file=ca/tls/node-any.pem`:
             # - {name: PAXOS_TLS_CERT, value: /tls/node-any.pem}
             # Mutual TLS with cert-manager:
             # - {name: PAXOS_TLS_CERT, value: /tls/tls.crt}

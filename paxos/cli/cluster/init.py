@@ -48,6 +48,10 @@ lost, corrupt or rolled back exits, and prints the command that replaces it. A n
 directory exits until you confirm the move with `paxos member update`. PAXOS_ARCHIVE works as with a
 peer list, but PAXOS_RESTORE does not: use `paxos restore`.
 
+Such a node reads only the variables of the tuning keys, and PAXOS_ARCHIVE, which must not be empty
+at its first start. It ignores PAXOS_HTTP, so use --http here, or --set http=HOST:PORT when you
+start it.
+
 With --http, the monitoring port of a restored or added node moves with its node port: 7001 with
 9101 becomes 7004 with 9104. A replacement at the same URL keeps the old address.
 

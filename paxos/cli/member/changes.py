@@ -308,6 +308,12 @@ def update(
     all nodes can move at once. If a majority is running, you can also confirm a new URL from any
     host, with --endpoints. To correct a wrong URL, run the command again.
 
+    --url also changes the spelling of a stored URL. The cluster otherwise keeps a URL that it has
+    stored with a lowercase host, no last slash and no query, because the node may listen there. It
+    also keeps a stored last slash or query if the settings have neither. To change only a query,
+    edit it in every node's settings, and restart. Logs and errors hide a URL's password and query,
+    but cluster.toml does not.
+
     To confirm a move to another disk, give --config and the node's unchanged URL. A rename within a
     file system needs no confirmation. Neither does an edge, or a cluster of one.
 
