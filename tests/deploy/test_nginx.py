@@ -68,6 +68,7 @@ def adapted(text: str, cluster: Replicas, port: int, files: Path) -> str:
     text = text.replace("443", f"127.0.0.1:{port}").replace("/etc/nginx/paxos", str(files))
     for node in cluster.nodes:
         text = text.replace(f"10.0.0.{node}:7001", cluster.url(node).partition("://")[2])
+        text = text.replace('"node any"', f'"node {node}"', 1)  # as its comment says
     assert "10.0.0." not in text
     return text
 
@@ -196,3 +197,26 @@ def test_client_needs_no_cluster_file_if_nginx_has_a_public_certificate(
                 *("--endpoints", urls.replace("localhost", "127.0.0.1")),
             )
             assert "peer certificate does not match the IP address" in told.output
+
+
+@pytest.mark.slow
+def test_example_serves_a_cluster_with_a_secret(tmp_path: Path) -> None:
+    port, secret = free_base_port(2), "s" * 32
+    url = f"ws://127.0.0.1:{port + 1}"
+    env = {"PAXOS_SECRET": secret, "PAXOS_PEERS": url}
+    with library.blocking.open_node(data=tmp_path / "data", url=url, secret=secret):
+        for role, name in (("proxy", "outside"), ("client", "alice")):
+            issued = paxos("cert", "issue", role, name, str(tmp_path / role), env=env)
+            assert issued.exit_code == 0, issued.output
+        (extract,) = re.findall(r"^# +(sed .*)", EXAMPLE, re.MULTILINE)
+        subprocess.run(["sh", "-c", extract], cwd=tmp_path / "proxy/tls", check=True)
+        text = EXAMPLE.replace("443", f"127.0.0.1:{port}")
+        text = text.replace("/etc/nginx/paxos", str(tmp_path / "proxy"))
+        text = re.sub(r"10\.0\.0\.\d:7001", f"127.0.0.1:{port + 1}", text)
+        bundle = tmp_path / "client/tls/client-alice.pem"
+        with (
+            nginx(tmp_path / "nginx", text),
+            library.blocking.open_client(proxy_urls(port), tls_cert=bundle) as client,
+        ):
+            client.config.put("fps", "25")
+            assert client.config.get("fps").value == "25"
