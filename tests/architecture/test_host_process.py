@@ -1,4 +1,4 @@
-"""The manual lists every use of a process-wide or private part of the interpreter."""
+"""The API reference or ``host_process.md`` lists every process-wide or private interface in use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import pytest
 
 from tests.architecture.sources import PRODUCT, ROOT, dotted_name, load, snippet
 
-PAGE = "docs/reference/host-process.md"
+REFERENCE = "docs/api/nodes.rst"
+TABLES = "tests/architecture/host_process.md"
 INTERFACE_PATTERN = re.compile(
     r"(_?ctypes|dis|opcode|(sys|trio)\._[a-z]\w*|sys\.(set\w+|getrefcount|addaudithook|meta_path)"
     r"|gc\.(set_\w+|disable|freeze|get_refer\w+)|os\.(_exit|register_at_fork|chdir|umask)"
@@ -40,12 +41,13 @@ def find_uses(source):
 
 
 def read_rows():
-    """Yield the interfaces and the files that each row of the page names."""
-    for line in (ROOT / PAGE).read_text().splitlines():
-        if line.startswith("|"):
-            names = re.findall("`(.+?)`", line)
-            files = [each for each in names if each.endswith(".py")]
-            yield set(filter(INTERFACE_PATTERN.fullmatch, names)), files
+    """Yield the interfaces and the files that each list item or table row names."""
+    items = re.findall(r"^- .*(?:\n  .*)*", (ROOT / REFERENCE).read_text(), re.MULTILINE)
+    rows = re.findall(r"^\|.*", (ROOT / TABLES).read_text(), re.MULTILINE)
+    for entry in items + rows:
+        names = re.findall("`+(.+?)`+", entry)
+        files = [each for each in names if each.endswith(".py")]
+        yield set(filter(INTERFACE_PATTERN.fullmatch, names)), files
 
 
 def test_page_lists_every_use_and_no_stale_one():
@@ -53,10 +55,12 @@ def test_page_lists_every_use_and_no_stale_one():
     unlisted = {(file, name) for file, names in uses.items() for name in names}
     for names, files in read_rows():
         for file in files:
-            assert file in uses, f"{PAGE} names a file that is gone"
+            assert file in uses, f"the listed file {file} is gone"
             assert not names or names & uses[file], f"{file} uses none of {names}"
             unlisted -= {(file, name) for name in names}
-    assert sorted(unlisted) == [], f"find a plain way, or add a row with the reason to {PAGE}"
+    assert sorted(unlisted) == [], (
+        f"find a plain way, or give the reason in {REFERENCE} or {TABLES}"
+    )
 
 
 def test_nothing_raises_an_exception_in_another_thread():

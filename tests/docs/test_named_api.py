@@ -33,7 +33,7 @@ def test_every_dotted_name_in_the_manual_exists() -> None:
 
 
 def test_every_exception_in_the_error_table_is_exported() -> None:
-    table = (ROOT / "docs/develop/errors.md").read_text().partition("| exception |")[2]
+    table = (ROOT / "docs/develop/client.md").read_text().partition("| exception |")[2]
     names = re.findall(r"^\| `(\w+)`", table.partition("\n\n")[0], re.MULTILINE)
     assert {"AdminRefused", "OutcomeUnknown", "RequestInvalid"} <= set(names) <= set(paxos.__all__)
 

@@ -1,4 +1,4 @@
-"""One small service in FastAPI, Flask and Django, set up as docs/develop/web.md shows.
+"""One small service in FastAPI, Flask and Django, set up as docs/develop/embedding.md shows.
 
 ``get_client`` returns the client of one instance.
 """
