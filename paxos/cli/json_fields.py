@@ -25,6 +25,82 @@ _MEMBER_CHANGE = (
     ' "serve" is the command that starts the node.'
 )
 
+_NODE_FEATURES = {
+    "confirmation": (
+        'Null, or the node\'s part in confirmation: the "reason" why results wait and the'
+        ' "refusal" while its state machines are blocked (both may be empty), its "standing"'
+        ' ("voting", "abstaining" or "outvoted"), and the slot "through" which its results are'
+        ' confirmed. "answered_through", "epoch", "confirmed", "position", "supporters",'
+        ' "opponents", "former_voters", "former_members" and "snapshot_slots" serve `paxos'
+        ' snapshot --keep-results-of`. "absent_voters" lists the former voters whose absence'
+        " causes the refusal."
+    ),
+    "differences": (
+        'For each diverged peer, the first command whose result differs: "slot", "request",'
+        ' "command", and the two results "here" and "there", abbreviated for display. Only'
+        " administrators get the command and the results."
+    ),
+    "formation": (
+        'For a node with a peer list: why it is "waiting", the reason for a "hold" of commands'
+        ' after a restore, its "conflict" with another cluster or a copy (each empty if none),'
+        ' whether its cluster ID "is_pinned", whether its own settings name an archive'
+        ' ("has_archive"), and the number of listed "peers".'
+    ),
+    "purge": (
+        'The "slot" of the latest purge, the slot that the node is "purged_through" (null with a'
+        ' custom storage), what it "waits_for", the "needed_slot" that it must compact, and notes'
+        ' on what is "kept".'
+    ),
+    "policy": (
+        'The policy that the node obeys: the "slot" of its last change, archive, retention_s,'
+        ' and the numbers of "revoked" serial numbers and of "unreplicated" rules, and the'
+        ' "outdated_certificates" that a rotation will cut off. Then the node\'s "own_archive"'
+        ' setting, its "lost" settings, "misspelled" and "ignored" variables, "errors", and in'
+        ' "settings" the "value" and "source" of each tuning key that is set.'
+    ),
+    "inline_calls": (
+        'Each slow query or migration that uses a shared object, since the start: "call",'
+        ' "shared_object", "declaration" and "max_s".'
+    ),
+    "stalls": (
+        'For each cause since the start: "count", "total_s", and "recent_max_s" and "call" for'
+        " the longest of the last ten minutes."
+    ),
+    "speed": (
+        'What doctor compares. "applied" has a row for every 5 s of the last five minutes: its'
+        " age in seconds, the applied slot, and the total commands and apply seconds."
+        ' "round_trips_s" has the shortest recent round trip to each peer, at most the election'
+        ' timeout. "peer_delays" has, for each running peer, the fractions of the last 15 s in'
+        ' which "user_code" or a "transfer" delayed it.'
+    ),
+    "dictionaries": (
+        "For each typed state machine: the number of items in each top-level dictionary."
+    ),
+    "level_raise": (
+        'Null, unless the node has yet to raise older data: the "reason" why it serves nothing,'
+        ' the cause for each of the typed "machines" that wait, and whether the work'
+        ' "is_delegated" to a leader of 1.1.0.'
+    ),
+    "timer_errors": ("For each state machine whose timer fails, the cause."),
+    "enqueued": (
+        'For each state machine and kind with tasks in its outbox: the number of "tasks", and'
+        ' the age of the oldest in seconds ("oldest_s").'
+    ),
+    "without_worker": (
+        "The same for each task log and kind with ready tasks that no registered worker can run."
+        ' Among equal tasks, "oldest_s" is the age of the most urgent.'
+    ),
+    "idempotency_keys": (
+        'For each typed state machine: the "count" of its keys, their "bytes", and the quota'
+        ' "bytes_max".'
+    ),
+    "feeds": (
+        'For each typed state machine with a change feed: the "bytes" of this node\'s buffer, its'
+        ' limit "bytes_max", and the "seconds" that it covers.'
+    ),
+}
+"""The fields of a node's status that the manual does not list."""
+
 JSON_FIELDS: Final = {
     "config put": f"{_CHANGE}.",
     "config delete": f"{_CHANGE}.",
@@ -104,7 +180,8 @@ JSON_FIELDS: Final = {
     "status": (
         'cluster_id, configuration, nodes, archive. "archive" is that of the leader, if there is'
         ' one. "configuration.holds_versions" is true while the switch to new code is on hold.'
-        ' docs/reference/cli.md describes the entries of "nodes".'
+        ' docs/reference/cli.md describes the common fields of the entries of "nodes". They also'
+        " have these:" + "".join(f"\n\n{name}: {text}" for name, text in _NODE_FEATURES.items())
     ),
     "policy": (
         "archive, retention_s (null without an archive), confirm, revoked: [{serial, issuer}]."
