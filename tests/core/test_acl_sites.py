@@ -54,6 +54,14 @@ def test_site_token_has_its_own_grants_but_not_those_of_everyone() -> None:
     assert may_read(acl, "site-7", "db/password"), "a certificate of that name is unaffected"
 
 
+@pytest.mark.parametrize("feature", [FEATURE_SITES - 1, FEATURE_SITES])
+def test_token_has_the_grants_of_everyone_only_below_the_feature_level(feature: int) -> None:
+    token, own = Grant("ci", BEARER, "", HASH), Grant("ci", "read", "config", "builds")
+    acl = table(token, own, Grant(EVERYONE, "read"), feature=feature)
+    assert may_read(acl, f"ci\t{HASH}", "builds/7")
+    assert may_read(acl, f"ci\t{HASH}", "db/password") == (feature < FEATURE_SITES)
+
+
 def test_site_token_needs_its_feature_level() -> None:
     assert not grant_fault(SITE_TOKEN, FEATURE_SITES)
     assert grant_fault(SITE_TOKEN, FEATURE_SITES - 1).startswith("there is no right 'site'")

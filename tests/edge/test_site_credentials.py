@@ -206,11 +206,16 @@ async def test_token_alone_reaches_a_cluster_whose_secret_has_changed(tmp_path: 
     cluster = Cluster(tmp_path)
     async with cluster.node():
         token = await cluster.must("access", "token", "resizer")
+        for request in ("get", "jobs/1"), ("put", "jobs/1", "early"):
+            denied = await cluster.run("config", *request, token=token)
+            assert "not allowed" in denied.output and "paxos access grant" in denied.output
+        assert (await cluster.run("access", "explain", "resizer", "read")).exit_code == 1
+        await cluster.must("access", "grant", "resizer", "write", "jobs")
     cluster.secret = NEW
     async with cluster.node() as node:
         await cluster.must("config", "put", "jobs/1", "done", token=token)
         denied = await cluster.run("backup", str(tmp_path / "all.backup"), token=token)
         assert "not allowed" in denied.output
+        assert "not allowed" in (await cluster.run("config", "get", "jobs/1", token=token)).output
         await cluster.must("access", "revoke", "everyone")
-        assert (await cluster.run("config", "get", "jobs/1", token=token)).exit_code == 1
         assert (await node.client.access.get_acl()).me == "node any", "nodes still administer"

@@ -78,7 +78,7 @@ def warn_of_first_grants(added: Sequence[Grant], requested: Sequence[Grant]) -> 
     if not set(added) - set(requested):
         return
     warn(
-        "the cluster now has an ACL, in which everyone except sites still has every permission but"
+        "the cluster now has an ACL, in which every certificate still has every permission but"
         " administer; remove them with `paxos access revoke everyone`"
     )
     if Grant(NODES, ADMINISTER) not in added:

@@ -68,7 +68,7 @@ def add(
     """Add a site, and print its credential once.
 
     Start the site's edge with the credential in $PAXOS_SITE_CREDENTIAL. The site may read the keys
-    below NAME/, and write its reports below NAME/.edge/. It never gets the grants of everyone.
+    below NAME/, and write its reports below NAME/.edge/.
 
     The credential does not expire, and survives a rotation of the secret or of the CA.
     """
