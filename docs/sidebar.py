@@ -9,7 +9,7 @@ API_PAGES = (
     "nodes state-machines clients errors configuration-store recipes tasks task-log edges"
     " administration testing transports storage core"
 )
-ROW = re.compile(r"^\| (\d\. )?\[(.+)\]\((.+)\.md\) \|", re.MULTILINE)
+ROW = re.compile(r"^\| \[(.+)\]\((.+)\.md\) \|", re.MULTILINE)
 
 
 def toctree(*lines):
@@ -17,15 +17,13 @@ def toctree(*lines):
 
 
 def entries(text):
-    return [f"{number}{title} <{page}>" for number, title, page in ROW.findall(text)]
+    return [f"{title} <{page}>" for title, page in ROW.findall(text)]
 
 
 def add_toctrees(app, page, source):
     if page == "docs/index":
         for section in source[0].split("\n## ")[1:]:
             source[0] += toctree(f":caption: {section.splitlines()[0]}", *entries(section))
-    elif page == "docs/start/tutorial":
-        source[0] += toctree(*entries(source[0]))
     elif page == "docs/reference/api":
         source[0] += toctree(*(f"../api/{name}" for name in API_PAGES.split()))
 

@@ -28,7 +28,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post("/stock/{sku}")
 async def restock(sku: str, count: int, idempotency_key: str | None = Header(None)):
-    return await app.state.shop.submit(Restock(sku, count), key=idempotency_key)
+    return await app.state.shop.submit(Restock(sku, count), key=("staff", idempotency_key))
 
 
 @app.post("/orders")

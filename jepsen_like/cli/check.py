@@ -93,10 +93,13 @@ def check_command(
         counter       0; add, read
         queue         []; enqueue, dequeue (null if it is empty)
         mutex         free; acquire (may return an increasing token), release
-        tasks         a whole task log; see docs/consensus/histories.md
+        tasks         a whole task log; see jepsen_like/checkers/task_records.py
 
     Exit status: 3 if any file is invalid; otherwise 1 if any verdict is "no"; otherwise 2 if any is
     "unknown"; otherwise 0. A history with no successful operation is "unknown".
+
+    If the task log discards a finished task, the tasks model reports it as lost. Set the retention
+    limits high enough to keep every task.
     """  # noqa: D301 - \b stops click from rewrapping the next paragraph
     budget = Budget(seconds, megabytes * MEGABYTE)
     statuses = {_check_file(path, model, format_name, budget) for path in files}

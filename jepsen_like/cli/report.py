@@ -78,6 +78,10 @@ def report_command(
     and all operations by key.
 
     Exit status, as for `check`: 0 linearizable; 1 not linearizable; 2 unknown; 3 bad input.
+
+    Unlike check, this checks every key, and shows the earliest violation first. It overwrites no
+    file but an HTML page. If the history's clock does not start near zero, the page counts time
+    from the first entry.
     """
     from jepsen_like.live.analysis import UNKEYED_CHECKERS  # lazy: it loads the live harness
 

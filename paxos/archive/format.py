@@ -1,7 +1,27 @@
-"""The names and contents of archive files; see "The archive" in docs/internals/storage.md.
+"""The names and contents of archive files.
 
 A name holds the file's slots and times, so a listing alone shows what can be restored. A file
 repeats its name and its cluster's ID, so one that was renamed or copied in is detected.
+
+An archive has one directory per cluster ID. Files are written atomically, and log files may
+overlap. Times are microseconds since 1970.
+
+- ``log/A/B/LAST-FIRST-EARLIEST-LATEST-TAG.log`` has the decided slots ``FIRST`` to ``LAST``, up to
+  about 4 MiB. ``TAG`` is a CRC-32 of the last value. ``A`` and ``B`` are the millions and thousands
+  of ``LAST``.
+- ``snapshots/LAST-0-TIME-TIME-TAG.snapshot`` is a snapshot. ``TAG`` is its replicated time, or 0
+  below feature level 3, where nothing expires.
+- ``owner`` is the owner record; see ``paxos.archive.owner``.
+
+Log files and snapshots have the same four parts:
+
+1. The line ``paxos archive format 1``.
+2. A line of JSON: the file's own ``name`` with the cluster ID, the node's ``cluster_file``, the tag
+   of the value before the first (``previous``, or -1), and the ``state_digest`` after the last slot
+   (or empty). A merged file also has the ``earlier_digests`` of its parts.
+3. The body. In a log file, each slot has the length of a results digest (1 byte) and of a record (4
+   bytes, big-endian), that digest, and a decided-value record of the write-ahead log.
+4. A 16-byte BLAKE2b checksum of everything before it.
 """
 
 from __future__ import annotations

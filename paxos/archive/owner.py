@@ -1,4 +1,10 @@
-"""The owner record in a cluster's archive, and the keys to it that a node stores."""
+"""The owner record in a cluster's archive, and the keys to it that a node stores.
+
+The record is the JSON file ``owner``. It has the ``key`` that a writer must hold, the first slot
+that should be restorable, the known corrupt files and gaps, the points in ``PAXOS_RESTORE`` that
+nodes have ignored, and the fingerprints of the cluster's ``secrets``. It changes by conditional
+puts, or in a directory, under ``owner.lock``.
+"""
 
 from __future__ import annotations
 

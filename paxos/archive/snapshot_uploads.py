@@ -1,4 +1,15 @@
-"""The check that the archive can restore the latest state, and the snapshots that it calls for."""
+"""The check that the archive can restore the latest state, and the snapshots that it calls for.
+
+The leader uploads a snapshot in these cases:
+
+- The newest snapshot or a part of the log after it is missing.
+- There was a version switch, a purge, a revocation, a restart or a divergence, or this node uploads
+  for the first time.
+- A whole retention period has passed. The leader verifies a snapshot before it deletes the earlier
+  files.
+- The log since the last snapshot exceeds both 64 MiB and that snapshot. Each file counts 64 KiB
+  extra.
+"""
 
 from __future__ import annotations
 

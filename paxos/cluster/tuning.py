@@ -3,6 +3,9 @@
 An invalid argument or flag is an error. An invalid variable is only ignored and reported, because
 a member must keep starting after an upgrade or a bad deployment. A new node refuses it with
 ``Tuning.require_valid``.
+
+An override of a tuning key belongs to one process. If it were stored or inherited, removing the
+variable would not undo it.
 """
 
 from __future__ import annotations

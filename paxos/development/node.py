@@ -3,6 +3,9 @@
 Its log is in memory, so the saved state takes the log's place: a write is acknowledged only once
 that state is durable. A command that never finishes, as when its debugger is killed, leaves no
 trace, and cannot block the next start.
+
+Only the code that ran a command can replay it, and after a save that code is gone. A snapshot at
+shutdown would be cheaper, but reloaders and debuggers also kill their process.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ A rollout is stored in ordinary keys:
 - ``.rollouts/NAME/was/KEY`` holds each previous value, for rollback.
 
 This module does no I/O. ``paxos.fleet.rollouts`` executes rollouts.
+
+A dedicated replicated command for rollouts would add a format that could never change.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ A normalized URL is only for comparisons. A transport gets a URL as it was writt
 case of a password, a query or a last slash may matter to it.
 
 Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different addresses.
+
+The manifests' URLs have no namespace, and clients add it. A client that has reached ``db.prod``
+tries ``db-1.db.prod`` for the member ``db-1.db``. Longer URLs in the manifest would move every node
+of an existing cluster, so each would wait for a confirmation, and continuous backup would stop.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from paxos.operations.preflight import PreflightResult
 SMALL_QUORUM_NOTE = (
     "the results of your state machines still wait for a majority, although the write quorum is"
     " smaller. `paxos policy --confirm deployments` ends that wait;"
-    " see docs/operate/disagreements.md"
+    " see docs/operate/recovery.md#confirmation"
 )
 
 
@@ -34,7 +34,7 @@ def check_confirmation(documents: Sequence[Mapping[str, Any]]) -> Iterator[Prefl
             "confirmation",
             "only around deployments, so nondeterministic code can return a result that later"
             " changes. `paxos policy --confirm always` prevents that;"
-            " see docs/operate/disagreements.md",
+            " see docs/operate/recovery.md#confirmation",
         )
 
 

@@ -35,6 +35,6 @@ def check_dictionaries(documents: Sequence[Mapping[str, Any]]) -> Iterator[Prefl
             f"{summary}. Resizing it can stall a node for about {resize_s:.1f} s, which can cause"
             f" an election, because the election timeout is {timeout_s:g} s",
             f"set PAXOS_ELECTION_TIMEOUT_S={math.ceil(resize_s)} on every node, or split the"
-            " dictionary; see docs/operate/overload.md",
+            " dictionary; see docs/operate/monitoring.md#very-large-dictionaries",
         )
         yield PreflightResult("state size", summary, (problem,))

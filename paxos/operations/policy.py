@@ -50,7 +50,7 @@ def _check_settings(
         yield f"it ignores {variable}: {reason}", remedy, variable == "PAXOS_HTTP_VALUES"
     for task, reason in policy["errors"].items():
         # The node itself obeys and remembers what it cannot replicate.
-        yield reason, "see docs/operate/archive.md", task != "proposal"
+        yield reason, "see docs/operate/backup.md#the-policy", task != "proposal"
 
 
 def _check_archive_setting(policy: Mapping[str, Any]) -> Iterator[_Finding]:

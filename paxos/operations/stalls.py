@@ -20,7 +20,7 @@ _TEXTS_AND_REMEDIES = {
     "query": (
         "in a query or watch",
         "it did not move to the background: if it is thread-safe, declare background=True on its"
-        " class. That needs a typed.State; see docs/operate/overload.md",
+        " class. That needs a typed.State; see docs/operate/monitoring.md#slow-queries",
     ),
     "fsync": ("waiting for its disk", 'use a faster disk, or set sync = "thread"'),
     "gil": (

@@ -151,7 +151,7 @@ class LostResults:
             f" and this is the code {now}, which could change them. Start the previous code with"
             " its packages and settings, wait until it serves, and then deploy. If it is gone or"
             f" cannot start, delete {self._file.path} to let this code compute those results; see"
-            " docs/operate/disagreements.md"
+            " docs/operate/recovery.md#after-a-power-failure"
         )
 
     async def sync_when_idle(self, replica: Replica) -> None:

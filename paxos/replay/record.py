@@ -18,6 +18,15 @@ msgpack array whose first item is the frame's kind:
 
 A run may have used faulty code that its peers would have outvoted. Only trusted entries can stop a
 node from starting, and the next run discards the others. ``paxos.replay.recorder`` decides.
+
+The record has the first 128 bytes of each result, and a hash of a longer one. It is fsynced only
+when the node starts, stops or becomes idle. A node with only built-in state machines writes none,
+and neither does one that was opened with ``storage=``. Except after a power failure, a missing,
+corrupt or unwritable record never stops a node.
+
+Results are not in the log, because a result is known only after its slot is durable, so that would
+need another replicated write. The startup check replays on the side, because a node applies the
+last slots of its previous run only after an election, when it is too late to refuse.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ snapshot's name, the machine's name and the release. So a chunk is returned only
 which it was written, and a file needs neither a header nor an atomic rename.
 
 The log and the snapshots need the disk more, so the files are deleted when space gets short.
+
+Only the latest snapshot keeps its cache, which counts toward the disk use in ``paxos status``. The
+node deletes it when less than 256 MiB are free, and when a write of the log or of a snapshot finds
+the disk full. It is never sent to a peer or an archive. It holds indexed values, so a purge deletes
+it with its snapshot.
 """
 
 from __future__ import annotations

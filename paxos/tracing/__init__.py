@@ -21,8 +21,24 @@ _installed = ExitStack()
 def instrument(tracer_provider: TracerProvider | None = None) -> None:
     """Emit spans from all clients and task workers of this process, also from open ones.
 
-    Spans have the names of state machines, requests, tasks and error classes, but no values. A
-    second call replaces the first.
+    A second call replaces the first. For ``paxos worker``, call it in the tasks' module. The spans
+    are:
+
+    - ``Deposit bank``, the request's class and the state machine, for a typed client's ``submit``,
+      ``read`` and ``send`` with all their retries, and ``BATCH submit bank`` for ``submit_many``.
+    - ``submit config``, ``read config``, ``BATCH read config`` and ``read_barrier`` for other calls
+      that wait, but only under a span of yours. So lease renewals and polls start no traces.
+    - ``process send_receipt`` for each attempt of a task. It starts a new trace, with a link to the
+      span that submitted the task.
+
+    Watches have no span, and neither has a replica's work. Client spans have ``db.system.name``
+    (``multipaxos``), ``db.operation.name``, ``db.collection.name`` (the state machine),
+    ``db.namespace`` (the cluster ID) and ``db.operation.batch.size``. Task spans follow the
+    conventions for messaging, and add ``multipaxos.task.attempt``.
+
+    Spans have no field, key, result, task ID or error text. After an exception, which includes a
+    rejection, a span has the status ``ERROR``, and the class name in ``error.type``. Your web
+    framework's own spans may still record the text.
 
     Args:
         tracer_provider: Creates the spans. None uses the global provider, which may be set later.

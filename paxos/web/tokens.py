@@ -8,6 +8,9 @@ one of a fixed number, and a *generation*, one above that of the request's cooki
 Two responses share a name only if their requests carried the same generation, both or neither
 wrote, and their slots differ by a multiple of ``LANES``. Each response deletes the cookies that its
 request carried. Of a user's text, only what matches the patterns here is ever used or sent back.
+
+A bookmark's slot comes from the user, so it is only compared with slots that exist. If a replica
+waited for it, a forged one would hold reads until their timeout.
 """
 
 from __future__ import annotations

@@ -19,6 +19,12 @@ from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 class RevisionCompacted(CommandFailed):
     """The requested revision has been compacted. Read the current state and continue from there.
 
+    A node keeps compacted changes for the watches and paged reads that it serves: by default up to
+    300 MiB in all, and 100,000 revisions for one key or prefix. An explicit compaction applies to
+    those readers too. A watch whose keys have not changed resumes at any replica, even from a
+    compacted revision. That needs at most 20,000 keys in its range, and at most 10,000 compacted
+    deletions (1 MiB of keys) in the store since that revision.
+
     Attributes:
         revision: The requested revision.
         oldest: The oldest revision that can be read or watched from.

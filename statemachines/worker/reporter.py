@@ -2,6 +2,8 @@
 
 A report is written to the outbox before it is sent, and is retried until the task log responds.
 Repeating a report has no further effect, so exactly one result is recorded.
+
+Writing only after a failed report would lose results if the process died before the timeout.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The parser for documentation pages: fenced blocks and their test directives.
 
-The convention (docs/internals/documentation.md): every block has a language. Commands
+The convention (CONTRIBUTING.md): every block has a language. Commands
 are ``console`` blocks, programs ``python`` blocks, and all of them are run, in order, unless a
 comment in front of the block gives a reason not to. Comments are ``<!-- key: value -->``:
 

@@ -1,6 +1,6 @@
 """Every command and program in the manual runs, and prints the documented output.
 
-docs/internals/documentation.md describes the conventions.
+CONTRIBUTING.md describes the conventions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The ways out for a directory that 0.10.0 itself refuses; see docs/reference/compatibility.md.
+"""The ways out for a directory that 0.10.0 itself refuses; see CHANGELOG.md#leaked-constants.
 
 A rejected item has leaked into a constant. A snapshot does not hold it, but later results do.
 """
@@ -39,7 +39,7 @@ def test_refused_directory_opens_with_every_cart_and_leaks_no_more(tmp_path, mon
             paxos.open_client(made, timeout=HANG_GUARD_S) as client,
         ):
             with pytest.raises(
-                ReplicaProcessFailed, match=r"(?s)piano.*docs/reference/compatibility.md"
+                ReplicaProcessFailed, match=r"(?s)piano.*CHANGELOG.md#leaked-constants"
             ):
                 await processes.start(1)
             if way == "restore the leak":

@@ -1,4 +1,9 @@
-"""``paxos inspect --export``: a state as an SQLite file; its ``--help`` gives the format."""
+"""``paxos inspect --export``: a state as an SQLite file; its ``--help`` gives the format.
+
+An SQLite file gives SQL, CSV and data browsers without a query language of our own. Exactness comes
+first: a ``Decimal`` is text, because SQLite would round a number. There is no built-in way to edit
+a record, because it would bypass the application's invariants.
+"""
 
 from __future__ import annotations
 

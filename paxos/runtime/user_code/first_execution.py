@@ -1,4 +1,9 @@
-"""A logger that passes on only the first execution of a command; see ``proposal_tracker``."""
+"""A logger that passes on only the first execution of a command; see ``proposal_tracker``.
+
+It logs on the leader alone, because a follower cannot tell a new command from one that it is
+catching up on. A callback after the command could update metrics too, but it could also change the
+state on one replica.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,9 @@ class CommandLogger(logging.LoggerAdapter[logging.Logger]):
     followers, restarts, catch-up, restores and trial runs. Elsewhere, as in a query or a request
     handler, it passes on every record. None of its methods tells the caller which is the case,
     and none raises: an error in a call or a handler is printed to standard error.
+
+    In a call's ``extra``, anything but numbers and text becomes its ``repr``. When a command
+    crashes, that leader logs the traceback as an error, and any other run logs at most a warning.
 
     Args:
         logger: The logger that gets the records. It is not changed.

@@ -169,10 +169,29 @@ class Query(_Request, Generic[S, R]):
 
     ``name=`` and ``needs`` work as for ``Command``. The default permission is ``read``.
 
-    A slow query moves to a thread, on a copy of the state, unless it uses a shared object such as a
-    lock or a cache. ``class Export(Query[Blog, str], background=True)`` always runs there. It must
-    then be thread-safe, and tolerate an exception where it scans the state. ``background=False``
-    never runs there.
+    After 20 to 40 ms, a query is interrupted at its next *scan*: a loop over a dictionary, sorted
+    map or index of the state, or a read of many records. The scan raises ``Interrupted``, which
+    ``except Exception`` does not catch. The query starts again in a thread, on a copy of the state,
+    and later ones of its class go there directly until one is fast. A node runs two at a time. A
+    query whose caller has gone ends at its next scan, so release locks with ``with``.
+
+    A query that uses a *shared object*, such as a lock, a cache or a metric, stays where it is, and
+    writes wait for it. ``class Export(Query[Blog, str], background=True)`` always runs in a thread,
+    so it must be thread-safe. Prometheus metrics, OpenTelemetry tracers and Sentry are. A
+    ``Markdown()`` is not: create one inside ``answer``, and declare ``background=True`` too, because
+    that library has globals. ``background=False`` never runs in a thread. A subclass inherits the
+    declaration, and watches follow the same rules.
+
+    To find shared objects, the node inspects the query's class, the functions that it calls, and
+    every method of the state's and the result's classes. Immutable constants are not shared, nor is
+    a global dictionary or list of them that the query only reads. If other code changes such a
+    global, or what a cached function has returned, declare ``background=False``. Anything that the
+    node does not recognize counts as shared, and so does an ``import`` inside a function.
+
+    Code between scans cannot be interrupted, so its first run blocks the replica, and two endless
+    queries occupy both threads until a restart. Once a run has taken 0.25 s, every node starts that
+    class in a thread, until 100 in a row were fast. The copy needs a ``State`` in a ``Machine`` that
+    is not subclassed, or a hand-written machine with ``copy_for_queries``.
     """
 
     @abstractmethod
@@ -274,6 +293,9 @@ def request_bytes(request: Request) -> bytes:
     It omits the fields that equal their defaults, so the receiver must have the same class. Use
     ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to
     its default, or a time zone, needs the format of feature level 8.
+
+    In this format, a rejection arrives as ``RequestFailed``, ``__post_init__`` converts the fields
+    again, and a ``datetime`` in the result keeps only its UTC offset.
 
     Raises:
         RequestInvalid: A field does not match its annotation.

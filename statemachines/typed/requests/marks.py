@@ -19,6 +19,11 @@ choose between losing commands and repeating them.
 The cluster keeps the reasons for recent rejections, but replicas do not compare them. The reply may
 be lost, and the site must still learn why. New code may reword an error during a rollout, so those
 texts are in snapshot chunks that digests leave out.
+
+Each sent command is a log entry of its own, tied to its predecessor's digest. One entry for a whole
+batch would share one timestamp, one permission check and one result, and could not be divided if
+the commands are slow. Idempotency keys would not do either: they expire, and a rejection does not
+use one up.
 """
 
 from __future__ import annotations
