@@ -66,9 +66,9 @@ COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#
 _BOOKMARKS_METHOD = (
     "In every system, a connection stands for a user, who keeps cookies and sends each request to"
     " the next process. A user who has updated a row reads it back, and must see that update."
-    " In the rows *with bookmarks*, our service has the [middleware](../develop/web.md), and reads"
-    " with `max_age=1`. Such a read may miss another user's write of the last second. The other"
-    " columns repeat their figures."
+    " In the rows *with bookmarks*, our service has the [middleware](../develop/embedding.md),"
+    " and reads with `max_age=1`. Such a read may miss another user's write of the last second."
+    " The other columns repeat their figures."
 )
 _DISTANCE_METHOD = (
     "One more run delays the packets between the replicas, but not those of the users:"

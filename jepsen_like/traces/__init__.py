@@ -9,5 +9,5 @@ and public attributes, and only choose the action and the arguments that could e
 - ``results`` observes the confirmation of results. ``obligations`` tells it which must wait.
 
 ``validator`` is the interface for a simulator. A run is one sample, so validation checks the code
-against the proof, but does not prove it. See docs/consensus/proof.md.
+against the proof, but does not prove it. See docs/consensus/protocol.md#what-is-proved.
 """

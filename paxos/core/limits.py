@@ -57,7 +57,7 @@ class Limits:
     snapshot_log_bytes: int = setting(
         8 * 1024 * 1024,
         "bytes",
-        "minimum log growth between [snapshots](../internals/storage.md#snapshots). It should be"
+        "minimum log growth between [snapshots](../internals/design.md#snapshots). It should be"
         " equal on all nodes",
     )
     snapshot_entries: int = setting(

@@ -105,7 +105,7 @@ class RelayProxy:
                 "NOT ENCRYPTED: any client that reaches this relay can use the cluster",
                 code="not_encrypted",
                 url=bound_url,
-                advice="give the cluster a secret; see docs/operate/tls.md",
+                advice="give the cluster a secret; see docs/operate/security.md",
             )
         task_status.started(bound_url)
         await serve_isolated(sock, self._serve)

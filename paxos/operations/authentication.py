@@ -17,7 +17,7 @@ _SUBJECT = "authentication"
 
 _ADD_SECRET = (
     f"create a secret with `{SECRET_COMMAND}`, and give it to every node and client as"
-    " PAXOS_SECRET; see docs/operate/tls.md"
+    " PAXOS_SECRET; see docs/operate/security.md"
 )
 _END_MIGRATION = (
     f"once every node and client has its credential, restart each node without {PLAINTEXT_VARIABLE}"

@@ -49,7 +49,7 @@ def describe_absent_voters(document: Mapping[str, Any]) -> tuple[str, str]:
             " --accept-loss`, which loses no command, and changes a result only if the nodes' code"
             " differs or is not deterministic"
         )
-    return problem, f"{step}; see docs/operate/disagreements.md."
+    return problem, f"{step}; see docs/operate/recovery.md#when-replicas-disagree."
 
 
 def describe_lost_results(document: Mapping[str, Any]) -> tuple[str, str]:
@@ -74,7 +74,7 @@ def describe_lost_results(document: Mapping[str, Any]) -> tuple[str, str]:
             f". If that code is gone, run `paxos snapshot --keep-results-of {next(iter(choices))}"
             " --accept-loss`, which loses no command, but may change the last results"
         )
-    return problem, f"{step}; see docs/operate/disagreements.md."
+    return problem, f"{step}; see docs/operate/recovery.md#when-replicas-disagree."
 
 
 def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
@@ -109,7 +109,8 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
         if losses := list(_find_unconfirmed_answers({n: statuses[n] for n in outvoted}, ())):
             return "; ".join(facts + losses), (
                 "The majority serves. Keep a copy of that node's directory, which has the only"
-                " record of those results, and replace the node; see docs/operate/disagreements.md."
+                " record of those results, and replace the node;"
+                " see docs/operate/recovery.md#when-replicas-disagree."
             )
         if len(codes := {n.get("code") for n in nodes if n["node"] in statuses}) == 1 and all(
             codes
@@ -128,7 +129,7 @@ def describe_disagreement(document: Mapping[str, Any]) -> tuple[str, str]:
         facts.append("a node that became a voter after the disputed command cannot break the tie")
     configuration = configuration_from_fields(document["configuration"]).configuration
     step = _describe_next_step(configuration, read_statuses(nodes), outvoted, abstaining)
-    return "; ".join(facts), f"{step}; see docs/operate/disagreements.md."
+    return "; ".join(facts), f"{step}; see docs/operate/recovery.md#when-replicas-disagree."
 
 
 def _describe_next_step(

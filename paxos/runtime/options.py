@@ -99,14 +99,16 @@ class NodeOptions:
     forwarded_by: tuple[str, ...] = setting(
         (),
         "networks",
-        "addresses of [reverse proxies](../operate/tls.md#reverse-proxies) whose `X-Forwarded-For`"
+        "addresses of [reverse proxies](../operate/security.md#reverse-proxies)"
+        " whose `X-Forwarded-For`"
         ' header is trusted, such as `["10.0.0.5", "10.0.1.0/24"]`',
         omit_default=True,
     )
     connect_proxy: str = setting(
         "",
         "proxy",
-        "[HTTP proxy](../operate/tls.md#outbound-proxy) for this machine's outbound connections,"
+        "[HTTP proxy](../operate/security.md#outbound-proxy)"
+        " for this machine's outbound connections,"
         ' such as `"http://user:password@host:port"`',
         omit_default=True,
         secret=True,

@@ -1,6 +1,6 @@
 """An edit without a new version is deployed under load, and one affected command arrives.
 
-Each test follows docs/operate/disagreements.md. ``under_load`` ends by comparing all nodes with the
+Each test follows docs/operate/recovery.md. ``under_load`` ends by comparing all nodes with the
 ledger.
 """
 

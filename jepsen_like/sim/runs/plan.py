@@ -691,7 +691,7 @@ def _generate_gray_plan(seed: int) -> Plan:
 
 
 def _random_lasting_fault(rng: random.Random, kind: str) -> LastingFault:
-    """Choose a fault's parameters. ``docs/operate/overload.md`` has the limits on the pause."""
+    """Choose a fault's parameters. ``docs/operate/monitoring.md`` has the limits on the pause."""
     kbit_per_s, value_bytes = rng.choice((64, 200, 480)), rng.choice((300_000, 900_000))
     writes, in_flight, pause_s_max = 1, 1, 5.0
     if kind == "slow follower":

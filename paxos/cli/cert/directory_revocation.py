@@ -48,7 +48,7 @@ def revoke_in_cluster(
             f"the cluster has not confirmed the revocation: {error.message}",
             error.hint,
             "Run the command again. Or add each of these serial numbers as a line to every node's"
-            f" revocation list (see docs/operate/tls.md): {' '.join(serials)}",
+            f" revocation list (see docs/operate/security.md): {' '.join(serials)}",
         ) from error
     authority.revoke(role, name)
     return [each for each in unexpired if each.serial in committed or not each.revoked]

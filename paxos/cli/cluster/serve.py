@@ -391,7 +391,7 @@ def _print_ready(node: Node) -> None:
     warn_if_exposed(
         node.url,
         "read and change everything, and join as a node",
-        "give the cluster a secret, and unset PAXOS_PLAINTEXT; see docs/operate/tls.md",
+        "give the cluster a secret, and unset PAXOS_PLAINTEXT; see docs/operate/security.md",
     )
     print_json(
         {
@@ -428,7 +428,8 @@ def translate_node_errors(corruption_hint: str, data_loss_hint: str) -> Iterator
         raise CommandError(
             Exit.REFUSED,
             f"the node stopped because its state diverged from the other replicas: {error}",
-            "`paxos inspect DATA_DIR` shows its data; see docs/operate/disagreements.md.",
+            "`paxos inspect DATA_DIR` shows its data;"
+            " see docs/operate/recovery.md#when-replicas-disagree.",
         ) from error
     except InvariantBroken as error:
         raise CommandError(

@@ -36,7 +36,7 @@ HANG_EVENT = "a call has not returned"
 RETURN_EVENT = "call returned"
 OUT_OF_MEMORY_EVENT = "out of memory"
 
-_RUNBOOK = 'see "A command hangs or runs out of memory" in docs/operate/troubleshooting.md'
+_RUNBOOK = "see docs/operate/troubleshooting.md#a-command-hangs-or-runs-out-of-memory"
 
 COMMAND_REMEDY = (
     "A restart runs it again. If the cluster is down, kill every node, and run `paxos doctor` on"

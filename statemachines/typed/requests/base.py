@@ -178,9 +178,9 @@ class Query(_Request, Generic[S, R]):
     A query that uses a *shared object*, such as a lock, a cache or a metric, stays where it is, and
     writes wait for it. ``class Export(Query[Blog, str], background=True)`` always runs in a thread,
     so it must be thread-safe. Prometheus metrics, OpenTelemetry tracers and Sentry are. A
-    ``Markdown()`` is not: create one inside ``answer``, and declare ``background=True`` too, because
-    that library has globals. ``background=False`` never runs in a thread. A subclass inherits the
-    declaration, and watches follow the same rules.
+    ``Markdown()`` is not: create one inside ``answer``, and declare ``background=True`` too,
+    because that library has globals. ``background=False`` never runs in a thread. A subclass
+    inherits the declaration, and watches follow the same rules.
 
     To find shared objects, the node inspects the query's class, the functions that it calls, and
     every method of the state's and the result's classes. Immutable constants are not shared, nor is
@@ -190,8 +190,8 @@ class Query(_Request, Generic[S, R]):
 
     Code between scans cannot be interrupted, so its first run blocks the replica, and two endless
     queries occupy both threads until a restart. Once a run has taken 0.25 s, every node starts that
-    class in a thread, until 100 in a row were fast. The copy needs a ``State`` in a ``Machine`` that
-    is not subclassed, or a hand-written machine with ``copy_for_queries``.
+    class in a thread, until 100 in a row were fast. The copy needs a ``State`` in a ``Machine``
+    that is not subclassed, or a hand-written machine with ``copy_for_queries``.
     """
 
     @abstractmethod

@@ -55,7 +55,8 @@ def _warn_once(state: str, recorded: str, declared: str) -> None:
     logging.getLogger("paxos").warning(
         "%s keeps the decimal context that its cluster has recorded (%s), although this program has"
         " another (%s). Create the machine within decimal.localcontext() with the recorded"
-        " settings, so that your tests use them too. To change them, see docs/reference/types.md",
+        " settings, so that your tests use them too. To change them,"
+        " see docs/develop/state-machines.md#supported-types",
         state,
         recorded,
         declared,
