@@ -117,7 +117,7 @@ def display_key(encoded: str) -> str:
 def _check_key(key: object) -> str:
     if type(key) is str and 0 < len(key) <= KEY_CHARS_MAX and key.isascii():
         return key
-    size = f" ({len(key):,} characters)" if isinstance(key, str) else ""
+    size = f" ({len(key):,} characters)" if isinstance(key, str) and len(key) > 1 else ""
     raise RequestInvalid(
         f"key must be 1 to {KEY_CHARS_MAX} ASCII characters, not {reprlib.repr(key)}{size}"
     )
