@@ -40,7 +40,7 @@ async def expect(what: str, read: Callable[[], object], expected: object) -> Non
         if (value := read()) == expected:
             return print(f"  {what}: {value}")
         await asyncio.sleep(0.1)
-    raise AssertionError(f"{what}: {value}, instead of {expected}")
+    raise AssertionError(f"{what}: {read()}, instead of {expected}")
 
 
 async def run_replica(data: Path, url: str) -> None:
