@@ -440,11 +440,39 @@ def test_canceling_open_node_closes_the_node(
         with pytest.raises(asyncio.CancelledError):
             await task
 
+    monkeypatch.setattr(node_thread, "STOP_TIMEOUT_S", 0.1)  # the thread outlasts the wait for it
     asyncio.run(main())
     (thread,) = [each for each in threading.enumerate() if each.name.startswith("paxos")]
     go_on.set()
     thread.join(30)
     assert not thread.is_alive()
+    service.open_storage(file, 1).close()
+
+
+def test_canceled_open_node_waits_for_its_thread(
+    file: ClusterFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, go_on = threading.Event(), threading.Event()
+    load = service.load_machines
+
+    def load_slowly(machines: Any) -> Any:
+        begun.set()
+        go_on.wait()
+        return load(machines)
+
+    monkeypatch.setattr(service, "load_machines", load_slowly)
+
+    async def main() -> None:
+        task = asyncio.create_task(paxos.open_node(file, 1).__aenter__())
+        await asyncio.to_thread(begun.wait)
+        task.cancel()
+        ended, _ = await asyncio.wait([task], timeout=0.1)
+        go_on.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert not ended, "the node could still write to its directory"
+
+    asyncio.run(main())
     service.open_storage(file, 1).close()
 
 
