@@ -10,6 +10,7 @@ gc.set_threshold(200_000)  # a build creates millions of long-lived objects
 project = "multipaxos"
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**"]
+include_patterns += ["examples/cloud_edge/README.md"]
 extensions = ["myst_parser", "sphinx.ext.autodoc", "docs.api_reference", "docs.sidebar"]
 
 myst_heading_anchors = 4

@@ -12,6 +12,10 @@ from tests.docs.pages import ROOT
 EXAMPLES = ROOT / "examples"
 
 EXERCISED_ELSEWHERE = {
+    "cloud_edge/billing.py": ("examples/cloud_edge/demo.py", "import billing"),
+    "cloud_edge/control_plane.py": ("examples/cloud_edge/demo.py", "from control_plane import"),
+    "cloud_edge/demo.py": ("tests/docs/test_cloud_edge_example.py", '"demo.py"'),
+    "cloud_edge/inference_site.py": ("examples/cloud_edge/demo.py", "from inference_site import"),
     "conduit/api.py": ("tests/client/test_conduit_example.py", 'fastapi_served("conduit/api")'),
     "conduit/conduit.py": ("examples/conduit/api.py", "import conduit"),
     "conduit/export.py": ("tests/client/test_conduit_example.py", "conduit/export.py"),
