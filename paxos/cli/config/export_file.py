@@ -8,8 +8,12 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
+from paxos.cli.data.export import exit_on_signals
 from paxos.cli.exits import CommandError, Exit
 from paxos.storage.disk import PRIVATE_MODE, unique_temp_name, write_atomically
+
+_TEMP_STEM_CHARS_MAX = 50
+"""Even at four bytes for each character, this leaves room for the suffix in a name of 255 bytes."""
 
 
 def write_export(path: Path, pieces: Iterable[str]) -> None:
@@ -64,4 +68,6 @@ def _append(path: Path, chunks: Iterable[bytes]) -> None:
 def _replace(path: Path, chunks: Iterable[bytes]) -> None:
     if path.exists() and not os.access(path, os.W_OK):  # a rename would ignore its permissions
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-    write_atomically(path, chunks, temp_name=unique_temp_name(path))
+    temp_name = unique_temp_name(Path(path.name[:_TEMP_STEM_CHARS_MAX]))
+    with exit_on_signals():  # no later export would delete the temporary file
+        write_atomically(path, chunks, temp_name=temp_name)

@@ -204,7 +204,7 @@ def _create_database(path: Path) -> Iterator[sqlite3.Connection]:
     """Yield a database that appears at ``path`` only when it is complete and durable."""
     temporary = path.absolute().with_name(f".{unique_temp_name(path)}")
     try:
-        with _exit_on_signals(), ExitStack() as stack:
+        with exit_on_signals(), ExitStack() as stack:
             stack.callback(temporary.unlink, missing_ok=True)
             file = stack.enter_context(create_private_file(temporary))
             with closing(sqlite3.connect(temporary)) as database:
@@ -227,7 +227,7 @@ def _create_database(path: Path) -> Iterator[sqlite3.Connection]:
 
 
 @contextmanager
-def _exit_on_signals() -> Iterator[None]:
+def exit_on_signals() -> Iterator[None]:
     """Let the signals that would end the process at once run its cleanup, as Ctrl-C does."""
     is_main = threading.current_thread() is threading.main_thread()
     with ExitStack() as stack:
