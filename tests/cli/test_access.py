@@ -297,3 +297,53 @@ async def test_first_grant_below_level_13_must_name_its_author_and_sites_are_ref
         begun = await run("access", "grant", "admin", "administer")
         assert '"node any" administer' in begun
         assert "role:" not in begun
+
+
+@pytest.mark.slow
+@trio_test
+async def test_token_has_the_grants_of_everyone_with_a_warning_until_the_raise(
+    tmp_path: Path,
+) -> None:
+    file = bootstrap_cluster(
+        tmp_path / "cluster",
+        replicas=1,
+        machines={"config": "statemachines.edge_config:EdgeConfig"},
+        base_port=free_base_port(1),
+        secure=True,
+    )
+    file = replace(file, feature=12)
+    file.path.write_text(dump(file))
+
+    async def run(*arguments: str, token: str = "") -> Result:
+        env = {CONFIG_ENV_VAR: str(file.path)} | ({"PAXOS_TOKEN": token} if token else {})
+        return await trio.to_thread.run_sync(partial(paxos, *arguments, env=env))
+
+    async with open_node(file, 1):
+        begun = await run("access", "grant", "admin", "administer")
+        created = await run("access", "token", "ci")
+        token = created.stdout.strip()
+        assert (await run("config", "put", "db/password", "x", token=token)).exit_code == 0
+
+        assert (await run("upgrade")).exit_code == 0
+        denied = await run("config", "get", "db/password", "--level", "local", token=token)
+        assert "not allowed" in denied.output
+        assert (await run("access", "token", "web")).stderr == ""
+
+        assert "every certificate and token still has" in begun.stderr
+        assert "also has the grants of everyone" in created.stderr
+
+
+def test_explain_says_that_a_certificate_may_do_more_than_the_token_of_its_name(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    gil = issue_client(secure, "gil", tmp_path / "gil")
+    assert secure("access", "token", "gil").exit_code == 0
+    assert secure("access", "grant", "everyone", "read", "site-7").exit_code == 0
+    try:
+        assert paxos("config", "get", "site-7/fps", env=gil).exit_code == 0
+        explained = secure("access", "explain", "gil", "read", "site-7/fps")
+        assert explained.exit_code == 1
+        assert "a certificate with that name is allowed: everyone read" in explained.stderr
+        assert secure("access", "explain", "gil", "write", "site-7/fps").stderr == ""
+    finally:
+        assert secure("access", "revoke", "everyone").exit_code == 0

@@ -77,14 +77,28 @@ def warn_of_first_grants(added: Sequence[Grant], requested: Sequence[Grant]) -> 
     """Say what the creation of the ACL has granted, if ``add_grants`` has created it."""
     if not set(added) - set(requested):
         return
+    has_roles = Grant(NODES, ADMINISTER) in added  # from that level on, everyone covers no token
+    covered = "certificate" if has_roles else "certificate and token"
     warn(
-        "the cluster now has an ACL, in which every certificate still has every permission but"
+        f"the cluster now has an ACL, in which every {covered} still has every permission but"
         " administer; remove them with `paxos access revoke everyone`"
     )
-    if Grant(NODES, ADMINISTER) not in added:
+    if not has_roles:
         warn(
             "nodes cannot join or replace themselves, and other administrators cannot administer,"
             ' until you grant that: paxos access grant "node any" administer'
+        )
+
+
+async def warn_if_everyone_covers_tokens(client: Client, listing: AclListing) -> None:
+    """Say so if the cluster's feature level gives a new token grants that were not made for it."""
+    if not any(each.who == EVERYONE for each in listing.rights.grants):
+        return
+    feature = (await client.latest_configuration()).configuration.feature
+    if feature < FEATURE_SITES:
+        warn(
+            f"at feature level {feature}, a token also has the grants of everyone; to end that, run"
+            " `paxos upgrade` or `paxos access revoke everyone`"
         )
 
 
