@@ -113,6 +113,8 @@ def translate_request_errors() -> Iterator[None]:
         ) from error
     except RequestForbidden as error:
         message, _, advice = error.reason.partition("; an administrator can ")
+        if advice.startswith("grant some:"):  # a replicated text, which suggests reading everything
+            advice = "grant what it needs; see `paxos access grant --help`."
         raise CommandError(
             Exit.REFUSED, message, f"An administrator can {advice}" if advice else ""
         ) from error
@@ -156,7 +158,7 @@ async def open_client(
     """Open a client for the target's replicas. See also ``idle_timeout_option``."""
     timeout_s = target.timeout_s if timeout_s is None else timeout_s
     async with connect.open_client(
-        target.source, timeout=timeout_s, watch_silence=idle_timeout_s
+        target.source, cluster=target.cluster or "", timeout=timeout_s, watch_silence=idle_timeout_s
     ) as client:
         yield client
 

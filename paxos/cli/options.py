@@ -60,7 +60,7 @@ class Target:
         endpoints: Replica URLs. The first is tried first.
         timeout_s: Timeout per request, including the time to find a replica.
         json: Whether to print one JSON object per line.
-        cluster: The cluster ID in hex, or None without a cluster file.
+        cluster: The expected cluster ID in hex, or None to accept any cluster.
         urls: URLs by node ID, from the cluster file; empty without one.
         file: The cluster file, if any.
     """
@@ -333,7 +333,9 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
             " cluster.toml"
         )
     configure_endpoint_tls(urls)
-    return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)
+    return Target(
+        urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER", "").strip() or None, {}, None
+    )
 
 
 def configure_endpoint_tls(endpoints: Iterable[str]) -> None:

@@ -73,7 +73,10 @@ async def open_policy_client(
         )
     with unwrap_groups():
         async with connect.open_client(
-            target.source, timeout=target.timeout_s, transport_for=transport_for
+            target.source,
+            cluster=target.cluster or "",
+            timeout=target.timeout_s,
+            transport_for=transport_for,
         ) as client:
             policy = await read_policy_with_register(client)
             yield PolicyClient(client, statuses, policy, live, target.timeout_s)

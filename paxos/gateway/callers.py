@@ -105,12 +105,13 @@ class _CallerEntry:
 
 @asynccontextmanager
 async def open_caller_registry(
-    target: ClusterFile | Sequence[str], *, timeout_s: float
+    target: ClusterFile | Sequence[str], *, cluster: str = "", timeout_s: float
 ) -> AsyncIterator[CallerRegistry]:
     """Prepare to serve callers from a cluster. Nothing connects before the first request.
 
     Args:
         target: The cluster file, or the URLs of replicas or of an edge.
+        cluster: The expected cluster ID; see ``paxos.open_client``.
         timeout_s: The timeout of each request to the cluster.
 
     Raises:
@@ -122,7 +123,9 @@ async def open_caller_registry(
     own_transports = transports.transport_for if tls is None else _make_tls_transports(target, tls)
     with unwrap_groups():
         async with (
-            open_client(target, timeout=timeout_s, transport_for=own_transports) as client,
+            open_client(
+                target, cluster=cluster, timeout=timeout_s, transport_for=own_transports
+            ) as client,
             trio.open_nursery() as nursery,
         ):
             if tls is not None:
@@ -133,7 +136,7 @@ async def open_caller_registry(
                 KvClient(client),
                 ValidatingWriter(client),
             )
-            yield CallerRegistry(caller, tls, target, timeout_s, nursery)
+            yield CallerRegistry(caller, tls, target, cluster, timeout_s, nursery)
             nursery.cancel_scope.cancel()
 
 
@@ -173,12 +176,14 @@ class CallerRegistry:
         gateway_caller: Caller,
         tls: GatewayTls | None,
         target: ClusterFile | Sequence[str],
+        cluster: str,
         timeout_s: float,
         nursery: trio.Nursery,
     ) -> None:
         self.gateway_caller = gateway_caller
         self.tls = tls
         self._target = target
+        self._cluster = cluster
         self._timeout_s = timeout_s
         self._nursery = nursery
         self._token_credentials = None if tls is None else TokenCredentials(tls.files, "")
@@ -348,7 +353,10 @@ class CallerRegistry:
         """Keep an identity's client open until it is idle, evicted or revoked."""
         transport_for = _make_tls_transports(self._target, credentials)
         async with open_client(
-            self._target, timeout=self._timeout_s, transport_for=transport_for
+            self._target,
+            cluster=self._cluster,
+            timeout=self._timeout_s,
+            transport_for=transport_for,
         ) as client:
             entry.caller = Caller(name, client, KvClient(client), ValidatingWriter(client))
             entry.ready.set()

@@ -75,6 +75,7 @@ def test_client_is_limited_to_its_granted_permissions(secure: Replicas, tmp_path
     nothing = paxos("config", "put", "site-7/fps", "30", env=alice)
     assert nothing.exit_code == 1
     assert "alice has no rights in this cluster" in nothing.output
+    assert "grant alice read\n" not in nothing.output, "that would let her read everything"
     assert secure("access", "grant", "alice", "read,write", "site-7/").exit_code == 0
     assert paxos("config", "put", "site-7/fps", "30", env=alice).exit_code == 0
     assert paxos("config", "list", "site-7/", env=alice).exit_code == 0
