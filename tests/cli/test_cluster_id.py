@@ -2,6 +2,7 @@
 
 import pytest
 
+from paxos.cluster import load
 from tests.cli.replicas import paxos, replicas
 
 OTHER = "ab" * 16
@@ -12,7 +13,7 @@ def test_commands_refuse_another_cluster_and_accept_their_own(tmp_path):
     with replicas(tmp_path, "tcp", 1, "segments") as cluster:
         cluster.start(*cluster.nodes)
         cluster.leader()
-        own = cluster.status()[1]["cluster_id"]
+        own = load(cluster.config).cluster
 
         def run(command, cluster_id):
             env = {"PAXOS_PEERS": cluster.url(1), "PAXOS_CLUSTER": cluster_id}
