@@ -101,6 +101,7 @@ def test_trailing_garbage_ends_the_batch_with_one_malformed_item(tail: bytes) ->
 
 @given(st.binary(max_size=120) | st.lists(st.integers(0x80, 0xDF), max_size=5).map(bytes))
 @example(b"\x91\x01")  # a valid entry of the leader
+@example(b"\xd8\x00")  # truncated entropy
 def test_batch_of_arbitrary_bytes_never_raises(commands: bytes) -> None:
     unpacked = codec.unpack_batch(commands)
     assert bool(unpacked) == bool(commands)
