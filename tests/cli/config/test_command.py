@@ -364,6 +364,12 @@ def test_config_export_to_dev_stdout_reaches_the_open_file(
     assert [*json.loads(capfd.readouterr().out)] == [f"{prefix}fps"]
 
 
+def test_config_export_to_a_dash_is_printed(tcp_cluster: Replicas, prefix: str) -> None:
+    put(tcp_cluster, f"{prefix}fps", "25")
+    exported = tcp_cluster("config", "export", prefix, "--output", "-")
+    assert [*json.loads(exported.stdout)] == [f"{prefix}fps"]
+
+
 def test_config_export_that_matches_no_key_says_so(
     tcp_cluster: Replicas, prefix: str, tmp_path: Path
 ) -> None:
