@@ -323,6 +323,9 @@ DOLLARS_PER_REQUEST = {"PUT": 5e-6, "POST": 5e-6, "LIST": 5e-6, "GET": 4e-7, "DE
 COST_SECONDS = 620
 """Two audits, so that files are merged twice and deleted once."""
 
+SETUP_SECONDS = 10
+"""A new cluster first claims and verifies its archive. That is done once, not every ten minutes."""
+
 WRITER = """
 import sys, paxos.blocking
 with paxos.blocking.open_client(sys.argv[1].split(","), timeout=60) as client:
@@ -357,8 +360,8 @@ def test_one_write_a_second_costs_a_third_of_what_release_0_8_does(s3_port, tmp_
             )
             runs[name] = proxy, stack.enter_context(writer)
             write(writer, 0)  # the cluster has formed
-        started_at = time.time()
-        for second in range(COST_SECONDS):
+        started_at = time.time() + SETUP_SECONDS
+        for second in range(-SETUP_SECONDS, COST_SECONDS):
             time.sleep(max(0, started_at + second - time.time()))  # a steady rate
             for _, writer in runs.values():
                 write(writer, second)
