@@ -441,6 +441,21 @@ def test_failed_takeover_fails_the_worker(open_worker, options):
 
 
 @pytest.mark.slow
+def test_directory_that_vanishes_during_the_hosts_poll_is_reported_as_moved(
+    open_worker, options, monkeypatch
+):
+    node, current_code = open_worker(), workers.WorkerFiles.current_code
+
+    def move_first(files):
+        options["data"].rename(options["data"].with_name("moved"))
+        return current_code(files)
+
+    monkeypatch.setattr(workers.WorkerFiles, "current_code", move_first)
+    assert "was moved, deleted or mounted over" in str(wait_until(lambda: node.failure))
+    assert isinstance(node.failure, StorageFailed)
+
+
+@pytest.mark.slow
 def test_deleted_directory_fails_the_workers_instead_of_forming_a_cluster(open_worker, options):
     nodes = [open_worker(), open_worker()]
     options["data"].rename(moved := options["data"].with_name("moved"))
