@@ -135,7 +135,7 @@ def test_instance_serves_only_one_node_once(open_node, tmp_path_factory, factory
         assert note(node.client) == 1
     with pytest.raises(paxos.ConfigurationInvalid, match="already used"):
         open_node(machines=machines).close()
-    with open_node() as node:
+    with open_node(machines={"audit": factory()}) as node:
         assert note(node.client) == 2
 
 
