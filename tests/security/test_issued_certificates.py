@@ -65,6 +65,7 @@ def test_certificate_replaces_the_secret_for_a_cluster_file_too(
 def test_token_uses_tls_with_the_file_of_a_migrating_node(cluster, tmp_path):
     with cluster.running(OLD):
         token = re.search(r"paxos-\S{43}", cluster.run("access", "token", "ci"))[0]
+        cluster.run("access", "grant", "ci", "read")
         text = (tmp_path / "data/cluster.toml").read_text()
         file = tmp_path / "client.toml"
         file.write_text(text.replace("secret = true", "secret = true\nplain = true"))
