@@ -334,6 +334,25 @@ async def test_token_has_the_grants_of_everyone_with_a_warning_until_the_raise(
         assert "also has the grants of everyone" in created.stderr
 
 
+@pytest.mark.slow
+@trio_test
+async def test_upgrade_reports_that_it_could_not_end_the_grants_of_everyone(tmp_path, monkeypatch):
+    file = bootstrap_cluster(
+        tmp_path / "cluster", replicas=1, machines={"tasks": TASK_LOG}, base_port=free_base_port(1)
+    )
+    file = replace(file, feature=12)
+    file.path.write_text(dump(file))
+    monkeypatch.setattr("paxos.cli.cluster.upgrade.PURGE_MACHINE", "missing")
+
+    async with open_node(file, 1):
+        upgrade = partial(paxos, "upgrade", env={CONFIG_ENV_VAR: str(file.path)})
+        result = await trio.to_thread.run_sync(upgrade)
+
+    assert result.exit_code == 0
+    assert "raised from feature level 12" in result.output
+    assert "until the next write: no state machine is named 'missing'" in result.output
+
+
 def test_explain_says_that_a_certificate_may_do_more_than_the_token_of_its_name(
     secure: Replicas, tmp_path: Path
 ) -> None:
