@@ -8,11 +8,11 @@ import threading
 from collections.abc import Callable, Mapping
 from decimal import Context, localcontext
 from pkgutil import resolve_name
-from typing import ClassVar, cast
+from typing import ClassVar, cast, get_protocol_members
 from weakref import WeakValueDictionary
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.state_machine import StateMachine
+from paxos.core.state_machine import Guarded, Numbered, StateMachine, Timed, Versioned
 from paxos.support.opener_context import OPENER_CONTEXT
 
 DEFAULT_MACHINES: Mapping[str, str] = {
@@ -192,7 +192,8 @@ def check_machine(name: str, machine: StateMachine) -> None:
     """Check that an object implements the state machine interface.
 
     Raises:
-        MachineInvalid: It is a class instead of an instance, or lacks one of the four methods.
+        MachineInvalid: It is a class instead of an instance, lacks one of the four methods, or has
+            optional ones that a node would not find.
     """
     if isinstance(machine, type):
         class_name = machine.__name__
@@ -211,4 +212,18 @@ def check_machine(name: str, machine: StateMachine) -> None:
         raise MachineInvalid(
             f"state machine {name!r} ({type(machine).__qualname__}) has no method"
             f" {' and no '.join(missing)}; a state machine needs {', '.join(methods)}"
+        )
+    # ``isinstance`` ignores ``__getattr__``, so a proxy would lose its timers or its permissions.
+    forwarded = [
+        member
+        for interface in (Timed, Guarded, Numbered, Versioned)
+        if not isinstance(machine, interface)
+        and all(getattr(machine, each, None) for each in get_protocol_members(interface))
+        for member in sorted(get_protocol_members(interface))
+    ]
+    if forwarded:
+        raise MachineInvalid(
+            f"state machine {name!r} ({type(machine).__qualname__}) forwards {', '.join(forwarded)}"
+            " with __getattr__, which a node does not follow. Define them in the class, or inherit"
+            " them. To run without them, replace __getattr__ with the methods that you need"
         )

@@ -101,8 +101,17 @@ class Slotted:
     def __init__(self):
         self.inner = audit.machine()
 
-    def __getattr__(self, name):
-        return getattr(self.inner, name)
+    def apply(self, command, at):
+        return self.inner.apply(command, at)
+
+    def query(self, query):
+        return self.inner.query(query)
+
+    def snapshot(self):
+        return self.inner.snapshot()
+
+    def restore(self, chunks):
+        self.inner.restore(chunks)
 
 
 @pytest.mark.slow
