@@ -130,7 +130,7 @@ def pod(number, tls=""):
     """Return the command and the variables of a pod, with the comments after ``tls`` enabled."""
     text = (DEPLOY / "kubernetes.yaml").read_text()
     if tls:
-        (block,) = re.findall(rf"# Mutual TLS with {tls}:\n(?: +# - .*\n)+", text)
+        (block,) = re.findall(rf"# Mutual TLS with {tls}[^:]*:\n(?: +# - .*\n)+", text)
         text = text.replace(block, block.replace("# - ", "- "))
     *_, replicas = yaml.safe_load_all(text)
     (container,) = replicas["spec"]["template"]["spec"]["containers"]
