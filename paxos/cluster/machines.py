@@ -214,9 +214,10 @@ def check_machine(name: str, machine: StateMachine) -> None:
             f" {' and no '.join(missing)}; a state machine needs {', '.join(methods)}"
         )
     # ``isinstance`` ignores ``__getattr__``, so a proxy would lose its timers or its permissions.
+    optional: tuple[type, ...] = (Timed, Guarded, Numbered, Versioned)
     forwarded = [
         member
-        for interface in (Timed, Guarded, Numbered, Versioned)
+        for interface in optional
         if not isinstance(machine, interface)
         and all(getattr(machine, each, None) for each in get_protocol_members(interface))
         for member in sorted(get_protocol_members(interface))
