@@ -48,7 +48,8 @@ class Log:
         data += bytes(-len(data) % BLOCK)
         if self._offset + len(data) > LOG_BYTES:
             self._offset = 0
-        self._offset += os.pwritev(self._file, [data], self._offset, os.RWF_DSYNC)
+        self._offset += os.pwrite(self._file, data, self._offset)
+        os.fdatasync(self._file)  # some builds of Python lack RWF_DSYNC
 
 
 def without_delay(sock: socket.socket) -> socket.socket:

@@ -146,7 +146,7 @@ def test_multipaxos_cluster_completes_load_restart_and_failover_measurements(
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="the comparison runs on Linux only")
+@pytest.mark.skipif(not hasattr(os, "fdatasync"), reason="the comparison runs on Linux only")
 def test_baseline_server_handles_write_and_read_loads(tmp_path: Path) -> None:
     with children("floor", tmp_path) as owned:
         servers = Servers(Floor(owned.directory), owned)
