@@ -34,6 +34,9 @@ def time_limit(profile: str, seed: int) -> Iterator[None]:
             f"seed {seed} did not end within {CPU_LIMIT_PER_SEED_S:g} s of CPU time; see why with"
             f" --profile {profile} --seeds {seed}:{seed + 1} --trace FILE"
         ) from error
+    except Exception as error:
+        error.add_note(f"repeat it with --profile {profile} --seeds {seed}:{seed + 1}")
+        raise
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, previous)

@@ -20,3 +20,8 @@ def test_endless_loop_fails_with_its_seed_and_leaves_no_timer(monkeypatch):
     with pytest.raises(TimeoutError, match=r"seed 7 did not end.*--seeds 7:8"):
         run_seeds(range(7, 8), f"{__name__}:Endless", "swarm")
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+def test_error_of_a_simulator_names_its_seed():
+    with pytest.raises(KeyError, match="feed --seeds 7:8"), time_limit.time_limit("feed", 7):
+        raise KeyError("node-2")
