@@ -169,6 +169,7 @@ class World:
                     self.probes.append(Probe(host, process, rules, url, rules.epoch, body))
             return
         self.record(type(step).__name__.lower(), host)
+        host.message = ""  # it no longer waits, so the operator must not follow its old advice
         if isinstance(step, Bind):
             if not step.record.origin and step.record.cluster not in self._founded:
                 self._founded.add(step.record.cluster)

@@ -189,9 +189,17 @@ def test_same_seed_gives_the_same_trace() -> None:
         assert first == second
 
 
+def test_operator_ignores_the_advice_of_a_file_copy_that_has_replaced_itself() -> None:
+    outcome = simulate(1923)
+    assert not outcome.name
+    assert outcome.hits["replaced"]
+
+
 @pytest.mark.nightly
 def test_seed_sweep_reaches_full_coverage_without_a_violation(first_seed: int) -> None:
     seeds = f"{first_seed}:{first_seed + 3000}"
     arguments = ["--profile", "formation", "--jobs", "1", "--seeds", seeds]
-    done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
+    done = CliRunner(catch_exceptions=False).invoke(
+        simulate_command, arguments, standalone_mode=False
+    )
     assert done.return_value == 0, done.output
