@@ -16,14 +16,27 @@ import trio
 from benchmarks.overload import links, report
 from benchmarks.overload.cluster import Cluster
 from benchmarks.overload.etcd import open_etcd
+from benchmarks.overload.measurement import Measurement
 from benchmarks.overload.ours import TRANSPORTS, open_services
 from benchmarks.overload.report import Row
 from benchmarks.overload.scenarios import SCENARIOS, Scenario
 from benchmarks.peers import etcd, network, page
 from benchmarks.peers.rounds import watch_other_processes
+from benchmarks.support.children import ClusterTimedOut
 from benchmarks.support.progress import log_progress
 
 GROUPS = list(dict.fromkeys(scenario.group for scenario in SCENARIOS))
+
+
+async def run_on(cluster: Cluster, scenario: Scenario) -> Measurement:
+    """Measure a scenario. A timeout of etcd is a result, whereas one of ours ends the run."""
+    if cluster.name != etcd.Etcd.name:
+        return await scenario.run(cluster)
+    try:
+        return await scenario.run(cluster)
+    except* ClusterTimedOut as timeouts:
+        log_progress(f"{scenario.label} (etcd): {timeouts!r}")
+    return Measurement(has_recovered=False)
 
 
 async def run_scenario(scenario: Scenario, clusters: Sequence[Cluster]) -> list[Row]:
@@ -33,7 +46,7 @@ async def run_scenario(scenario: Scenario, clusters: Sequence[Cluster]) -> list[
 
     async def run(cluster: Cluster) -> None:
         async with turns:
-            row = rows[cluster.name] = Row(scenario, cluster.name, await scenario.run(cluster))
+            row = rows[cluster.name] = Row(scenario, cluster.name, await run_on(cluster, scenario))
         log_progress(" | ".join(row.cells()))
         if any(row.losses()) or any(row.missed_targets()):
             for line in row.measurement.incidents.log_lines:
@@ -48,18 +61,22 @@ async def run_scenario(scenario: Scenario, clusters: Sequence[Cluster]) -> list[
 async def measure(
     scenarios: Sequence[Scenario], transports: Sequence[str], with_etcd: bool, directory: Path
 ) -> list[Row]:
-    """Run the scenarios, on one cluster for each transport."""
+    """Run the scenarios, on one cluster for each transport.
+
+    etcd starts anew for each scenario, because it may not have recovered from the previous one.
+    """
     rows = []
     async with AsyncExitStack() as stack:
         ours: list[Cluster] = [
             await stack.enter_async_context(open_services(transport, directory / transport))
             for transport in dict.fromkeys(transports)
         ]
-        peers: list[Cluster] = []
         for scenario in scenarios:
-            if scenario.includes_etcd and with_etcd and not peers:
-                peers.append(await stack.enter_async_context(open_etcd(directory)))
-            rows += await run_scenario(scenario, ours + peers if scenario.includes_etcd else ours)
+            if scenario.includes_etcd and with_etcd:
+                async with open_etcd(directory) as peer:
+                    rows += await run_scenario(scenario, [*ours, peer])
+            else:
+                rows += await run_scenario(scenario, ours)
     return rows
 
 

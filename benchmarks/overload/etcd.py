@@ -21,7 +21,7 @@ from benchmarks.overload.links import Hosts
 from benchmarks.overload.load import PATIENT_TIMEOUT_S, ClosedLoop, Outcome
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.servers import Servers
-from benchmarks.support.children import ClusterFailed, children
+from benchmarks.support.children import ClusterTimedOut, children
 from jepsen_like.live.json_connection import ConnectionLost, JsonConnection
 from statemachines.recipes import DEFAULT_TTL_S
 
@@ -110,7 +110,7 @@ class EtcdMembers:
                 if await self._put(self._leader, b"small", 8) == "done":
                     return
                 await trio.sleep(POLL_S)
-        raise ClusterFailed(f"etcd: no write succeeded in {RECOVERY_TIMEOUT_S:.0f} s")
+        raise ClusterTimedOut(f"etcd: no write succeeded in {RECOVERY_TIMEOUT_S:.0f} s")
 
     async def bulk_writes(self, node: int, count: int, in_flight: int, size: int) -> Counter[str]:
         """See ``Cluster``."""

@@ -25,6 +25,7 @@ class Measurement:
         pause_ratio: How long a migration paused writes, divided by its duration.
         link_ratio: The rate of acknowledged bulk data, divided by the link's rate.
         slow_node: The node whose uplink is too slow for its own client to keep a lock.
+        has_recovered: If false, the cluster timed out, and there are no figures.
     """
 
     incidents: Incidents = field(default_factory=lambda: Incidents(0, 0))
@@ -34,6 +35,7 @@ class Measurement:
     pause_ratio: float | None = None
     link_ratio: float | None = None
     slow_node: int | None = None
+    has_recovered: bool = True
 
     @property
     def slow_node_locks(self) -> int | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +31,8 @@ class Row(NamedTuple):
     def cells(self) -> list[str]:
         """Return the row's text under each of ``HEADS``."""
         figures, outcomes = self.measurement, self.measurement.outcomes
+        if not figures.has_recovered:
+            return [self.scenario.label, self.cluster, *[tables.NO_RECOVERY] * (len(HEADS) - 2)]
         return [
             self.scenario.label,
             self.cluster,
@@ -44,6 +47,9 @@ class Row(NamedTuple):
     def samples(self) -> dict[str, list[float]]:
         """Return the figures that are saved, by name."""
         figures = self.measurement
+        name = partial(tables.sample_name, self.scenario.group, self.scenario.label)
+        if not figures.has_recovered:
+            return {name(tables.NO_RECOVERY): [1]}
         values = {
             tables.WAIT: figures.longest_wait_s,
             tables.ELECTIONS: figures.incidents.elections,
@@ -55,9 +61,7 @@ class Row(NamedTuple):
             **figures.outcomes,
         }
         return {
-            tables.sample_name(self.scenario.group, self.scenario.label, figure): [round(value, 4)]
-            for figure, value in values.items()
-            if value is not None
+            name(figure): [round(value, 4)] for figure, value in values.items() if value is not None
         }
 
     def losses(self) -> Iterator[str]:

@@ -9,6 +9,7 @@ from benchmarks.peers.figures import Samples
 WAIT, ELECTIONS, LOST_LOCKS = "longest wait of a small write, s", "elections", "lost locks"
 FAILOVER, PAUSE, LINK = "median failover, s", "pause / duration", "rate / link"
 SLOW_NODE_LOCKS = "of these, on the slow node"
+NO_RECOVERY = "no recovery"
 ETCD = "etcd"
 
 
@@ -25,6 +26,8 @@ def tables(samples: Samples) -> dict[tuple[str, ...], list[list[str]]]:
     for group, label in scenarios:
         title, figures, has_etcd = _layout(group)
         heads, cells = [title], [label]
+        has_timed_out = sample_name(group, label, NO_RECOVERY) in samples.get(ETCD, {})
+        placeholder = NO_RECOVERY if has_timed_out else "not measured"
         for figure in figures:
             name = sample_name(group, label, figure)
             digits = 0 if figure in (ELECTIONS, LOST_LOCKS) else 2
@@ -32,7 +35,7 @@ def tables(samples: Samples) -> dict[tuple[str, ...], list[list[str]]]:
             cells.append(_span(samples, ours, name, digits))
             if has_etcd:
                 heads.append(ETCD)
-                cells.append(_span(samples, [ETCD], name, digits) or "not measured")
+                cells.append(_span(samples, [ETCD], name, digits) or placeholder)
         rows.setdefault(tuple(heads), []).append(cells)
     return rows
 

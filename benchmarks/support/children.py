@@ -26,6 +26,10 @@ class ClusterFailed(Exception):
     """A system or its load failed. The message includes its last output."""
 
 
+class ClusterTimedOut(ClusterFailed):
+    """The processes are running, but did not reach the expected state in time."""
+
+
 class Children:
     """The processes of one cluster, and the directory they work in."""
 
@@ -94,7 +98,8 @@ class Children:
             timeout_s: How long to poll.
 
         Raises:
-            ClusterFailed: A process exited, or the wait timed out.
+            ClusterFailed: A process exited.
+            ClusterTimedOut: There was no result in time.
         """
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
@@ -107,7 +112,7 @@ class Children:
             if any(process.poll() is not None for process in self._running):
                 raise ClusterFailed(f"no {what}, a process ended: {self.last_log_lines()}")
             time.sleep(step_s)
-        raise ClusterFailed(f"no {what} after {timeout_s:.0f} s: {self.last_log_lines()}")
+        raise ClusterTimedOut(f"no {what} after {timeout_s:.0f} s: {self.last_log_lines()}")
 
     def last_log_lines(self) -> str:
         """Return the last line of each log."""

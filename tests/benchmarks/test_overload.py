@@ -6,14 +6,18 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from benchmarks.overload import links, report, tables
+from benchmarks.overload.__main__ import run_scenario
 from benchmarks.overload.cluster import Incidents
 from benchmarks.overload.measurement import Measurement
-from benchmarks.overload.scenarios import SCENARIOS
+from benchmarks.overload.scenarios import SCENARIOS, Scenario
 from benchmarks.peers import etcd, network, page
+from benchmarks.support.children import ClusterFailed, ClusterTimedOut
 
 SHORT_RUN = """
 import sys
@@ -72,6 +76,27 @@ def test_figure_beyond_its_target_is_reported_as_missed() -> None:
     assert all(any(each.missed_targets()) for each in missed)
 
 
+def run_failing_scenario(cluster, error):
+    async def fail(_):
+        async with trio.open_nursery():
+            raise error
+
+    scenario = Scenario("bulk-2", "a scenario", fail)
+    return trio.run(run_scenario, scenario, [SimpleNamespace(name=cluster)])
+
+
+def test_timeout_of_etcd_is_a_result():
+    (result,) = run_failing_scenario("etcd", ClusterTimedOut("no leader after 60 s"))
+    assert result.cells() == ["a scenario", "etcd", *["no recovery"] * 10]
+    assert result.samples() == {"bulk-2: a scenario: no recovery": [1]}
+
+
+@pytest.mark.parametrize(("cluster", "kind"), [("TCP", ClusterTimedOut), ("etcd", ClusterFailed)])
+def test_timeout_of_ours_or_another_failure_of_etcd_ends_the_run(cluster, kind):
+    with pytest.RaisesGroup(kind, flatten_subgroups=True):
+        run_failing_scenario(cluster, kind("no leader"))
+
+
 def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(etcd.Etcd, "version", lambda: "3.4")
     rows = [
@@ -80,6 +105,8 @@ def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monk
         row("degraded", "TCP", 2),
         row("bulk-2", "TCP", 4, link_ratio=0.8),
         row("bulk-2", "etcd", 30, link_ratio=0.0, incidents=Incidents(15, 3)),
+        row("bulk-20", "TCP", 1, link_ratio=0.9),
+        row("bulk-20", "etcd", has_recovered=False),
     ]
     (tmp_path / page.PAGE_NAME).parent.mkdir(parents=True)
     for name in (page.PAGE_NAME, page.README_NAME):
@@ -90,6 +117,7 @@ def test_page_shows_the_range_of_the_transports_beside_etcd(tmp_path: Path, monk
     assert "| a migration of 3 s | 3.10 to 3.20 | 0 to 1 | 0 |  | 1.00 |" in text
     assert "64 kbit/s | 2.00 | not measured |" in text
     assert "2 Mbit/s | 0.80 | 0.00 | 4.00 | 30.00 | 0 | 15 | 0 | 3 |" in text
+    assert "20 Mbit/s | 0.90 | no recovery | 1.00 | no recovery | 0 | no recovery |" in text
     (failure,) = page.read_records(tmp_path)["overload"]["failures"]["multipaxos"]
     assert failure.endswith("(TLS): the leader was lost")
     assert failure not in text.replace("\n", " ")
