@@ -43,15 +43,17 @@ class Interruptions:
         """Cut the first node at which the change takes effect off from the other members.
 
         The removed nodes and the operator still reach it, and must not be told that it is settled.
+        The removed nodes are on its side of the partition, or they would pass on the decisions.
         """
 
         def on_send(host: Host) -> None:
             if host.knows(configuration) and _is_in_effect(host):
                 members = {f"node-{node}" for node in configuration.nodes} - {host.name}
+                side = {each.name for each in self._hosts.active} - members
                 self._cut_off(
                     host,
                     "cut off before settling",
-                    lambda *link: host.name in link and not members.isdisjoint(link),
+                    lambda *link: not side.isdisjoint(link) and not members.isdisjoint(link),
                 )
 
         self._hosts.on_send = on_send

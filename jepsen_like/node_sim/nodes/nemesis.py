@@ -42,9 +42,8 @@ class Nemesis:
         """
         rng = self._rng
         pause_s_max = rng.choice((0.5, 1.0, 1.5))
-        faults: tuple[str, ...] = (
-            (*FAULTS, "half-open", "half-open") if rng.random() < _HALF_OPEN_SHARE else FAULTS
-        )
+        has_half_open = rng.random() < _HALF_OPEN_SHARE
+        faults: tuple[str, ...] = (*FAULTS, "half-open", "half-open") if has_half_open else FAULTS
         if self._context.plan.disk_fault == "random damage":
             faults += ("damage",) * 6
         async with trio.open_nursery() as nursery:
@@ -52,6 +51,10 @@ class Nemesis:
                 while True:
                     await trio.sleep(rng.random() * pause_s_max)
                     nursery.start_soon(self._inject, rng.choice(faults), self._pick_host())
+        if has_half_open and (running := [each for each in self._hosts.active if each.node]):
+            # Crashes and resets have ended most of the earlier ones. The first node dials nobody,
+            # so only the idle timeout of its peers can end these.
+            await self._inject("half-open", running[0])
         self._context.has_faults = False
 
     def _pick_host(self) -> Host:
