@@ -154,6 +154,7 @@ class _Shrinker:
         self.runs_used = 1
         self._factory = factory
         self._runs_max = runs
+        self._rejected: list[Case] = []  # variants of ``best``, which the next pass offers again
         self._outcome = run_case(case, factory)
         if self._outcome.number is None:
             raise NothingToShrink(f"seed {case.seed} violates nothing")
@@ -181,7 +182,7 @@ class _Shrinker:
         """Try a variant of the best case, and keep it if it violates the same rule."""
         best = self.best
         candidate = Case(best.seed, plan or best.plan, schedule or best.schedule)
-        if candidate == best or self.runs_used >= self._runs_max:
+        if candidate == best or candidate in self._rejected or self.runs_used >= self._runs_max:
             return False
         self.runs_used += 1
         until_s = (
@@ -189,7 +190,9 @@ class _Shrinker:
         )
         outcome = run_case(candidate, self._factory, until_s=until_s)
         if (outcome.number, outcome.rule) != (self._outcome.number, self._outcome.rule):
+            self._rejected.append(candidate)
             return False
+        self._rejected.clear()
         self.best, self._outcome = candidate, outcome
         self._drop_late_faults()
         if self._size() <= case_size(*self._smallest):

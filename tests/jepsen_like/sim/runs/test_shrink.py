@@ -22,7 +22,7 @@ from jepsen_like.sim.runs.shrink import (
     run_case,
     shrink,
 )
-from jepsen_like.sim.simulation import simulate
+from jepsen_like.sim.simulation import Outcome, simulate
 from paxos.core.replica import Replica
 from tests.jepsen_like.sim.variants import (
     AcceptsBelowPromise,
@@ -98,6 +98,25 @@ def test_shrinking_without_a_budget_returns_the_original_plan() -> None:
     assert shrunk.runs == 1
     assert shrunk.case.plan == case.plan
     assert shrunk.outcome == run_case(shrunk.case, IgnoresReports)
+
+
+def test_shrinking_does_not_repeat_a_rejected_candidate(monkeypatch) -> None:
+    case, tried = generate_case(0), []
+    without_faults = replace(case, schedule=replace(case.schedule, spells=()))
+
+    def run(candidate, *_, until_s=None):
+        if until_s is not None:
+            tried.append(candidate)
+        if candidate not in (case, without_faults):
+            return Outcome(case.seed, None, "")
+        return Outcome(case.seed, 4, "", operations=100, seconds=1000.0)
+
+    monkeypatch.setattr("jepsen_like.sim.runs.shrink.run_case", run)
+    monkeypatch.setattr("jepsen_like.sim.runs.shrink.explain_violation", list)
+    assert shrink(case).case == without_faults
+    later = tried[tried.index(without_faults) + 1 :]
+    assert len(later) > 5
+    assert all(later.count(each) == 1 for each in later)
 
 
 def test_run_without_a_violation_cannot_be_shrunk() -> None:
