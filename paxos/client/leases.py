@@ -180,7 +180,7 @@ class KeptLease:
 
     async def _renew(self) -> None:
         sent_at = self._now()
-        with trio.move_on_after(self._local_expiry() - sent_at):
+        with trio.move_on_after(self.seconds_left):
             try:
                 await self._store.renew(self.lease)
             except LeaseEnded:

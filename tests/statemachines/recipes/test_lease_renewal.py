@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import chain, repeat
 from types import SimpleNamespace
 from typing import Any
 
@@ -110,6 +112,18 @@ def test_lease_is_lost_at_90_percent_of_ttl_after_last_acked_renewal_was_sent() 
         assert cluster.ended == [1]
 
     run_scenario(story)
+
+
+@pytest.mark.parametrize("reads_before_expiry", range(1, 7))
+def test_lease_may_expire_between_any_two_reads_of_the_clock(reads_before_expiry) -> None:
+    """A process can be descheduled at any point, and then must lose only its lease."""
+    times = chain(repeat(SECONDS / 2, reads_before_expiry), repeat(SECONDS))
+    cluster = Cluster()
+    cluster.answer = trio.sleep_forever
+    kept = KeptLease(cluster, 1, SECONDS, 0.0, None, lambda call: call(), partial(next, times))
+    trio.run(kept.run, clock=MockClock(autojump_threshold=0))
+    assert kept.lost
+    assert cluster.ended == [1]
 
 
 def test_renewal_with_unknown_outcome_is_retried() -> None:
