@@ -146,6 +146,9 @@ class KeptLease:
 
     def wake(self) -> None:
         """Make ``run`` check the lease now."""
+        # `run` may be waiting for a renewal, whose timeout does not count a system suspend.
+        if self._is_expired():
+            self._mark_lost()
         self._sleep_scope.cancel()
 
     def invalidate(self) -> None:

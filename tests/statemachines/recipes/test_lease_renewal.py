@@ -172,6 +172,20 @@ def test_lease_is_lost_during_system_suspend(elapsed: SimpleNamespace) -> None:
     run_scenario(story)
 
 
+def test_suspend_during_an_unanswered_renewal_is_noticed_in_time(elapsed: SimpleNamespace) -> None:
+    async def story(cluster: Cluster, kept: KeptLease) -> None:
+        told = trio.Event()
+        kept.when_lost(told.set)
+        cluster.answer = trio.sleep_forever
+        await trio.sleep(3.5)
+        assert len(cluster.renewals) == 1
+        elapsed.seconds = 3600
+        await told.wait()
+        assert trio.current_time() <= 3.5 + leases.SUSPEND_CHECK_INTERVAL_S
+
+    run_scenario(story)
+
+
 def test_expired_lease_with_a_recreate_callback_is_replaced() -> None:
     written = []
 
