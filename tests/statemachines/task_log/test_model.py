@@ -272,8 +272,8 @@ class TaskLogAgainstModel(RuleBasedStateMachine):
             self.refused(lambda: self.log.claim(name, registration), RegistrationInvalid)
             return
         claims = self.log.claim(name, registration, count, lease)
-        if not twin.queue(name):
-            twin.let_time_pass()
+        # A claim takes only tasks that are ready. A replica fires due timers before the batch, as
+        # `tick` does here, and the command itself fires them only afterward.
         expected = []
         for task in twin.queue(name)[:count] if twin.is_open(name) else []:
             if twin.used(name, registration) + task.spec.demand > CAPACITY:
