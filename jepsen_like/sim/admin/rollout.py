@@ -149,9 +149,9 @@ class Rollout:
             found, expected = active and active.entry, self.model.activation_at(slot)
             text = "{} has {} in force at slot {}, but the log has {}"
             require(found == expected, 20, text, node.voter, found, slot, expected)
-            reports_divergence = (
-                DIVERGENCE_REASON in node.replica.status(node.clock.read(self._world.now)).dropped
-            )
+            # Do not read the clock: invariant 17 takes its last reading for the node's own.
+            status = node.replica.status(node.clock.last_reading)
+            reports_divergence = DIVERGENCE_REASON in status.dropped
             require(not reports_divergence, 6, "{} takes a peer's state for diverged", node.voter)
 
     def _migration_slot(self) -> int:
