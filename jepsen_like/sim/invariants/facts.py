@@ -25,7 +25,7 @@ class ObservedNodeState:
     Attributes:
         runs_state_machines: Whether it runs state machines.
         runs_earlier_release: Whether its process serves at old feature levels, and raises none.
-        earlier_release_peers: The peers that ran such a release when they last connected.
+        earlier_release_peers: The peers that run such a release, as far as it has been told.
         start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
