@@ -13,6 +13,9 @@ from paxos.core.messages import NO_LOG_END
 POWER_LOSS_PROBABILITY = 0.5
 """Probability that bit rot coincides with a cluster-wide power failure."""
 
+UNDECIDED_VOTE_PROBABILITY = 0.7
+"""Probability that such bit rot destroys an undecided vote, which a random place rarely holds."""
+
 SECOND_START_PROBABILITY = 0.6
 """Probability that a damaged node is killed in its first life, before its peers can repair it."""
 
@@ -123,8 +126,10 @@ def corrupt_disk(fault: ActiveFault) -> HealCallback | None:
     return lambda: fault.schedule_restart([node])
 
 
-def _damage(fault: ActiveFault, node: SimNode, disk: LogDisk, kind: DamageKind) -> None:
-    fault.count_effect(kind, disk.damage.apply(kind, fault.rng))
+def _damage(
+    fault: ActiveFault, node: SimNode, disk: LogDisk, kind: DamageKind, target: bytes = b""
+) -> None:
+    fault.count_effect(kind, disk.damage.apply(kind, fault.rng, target))
     # The damage may have destroyed its records of peer log positions.
     node.facts.peer_log_positions.clear()
     if fault.rng.random() < SECOND_START_PROBABILITY:
@@ -158,7 +163,8 @@ def _corrupt_during_power_cut(fault: ActiveFault) -> HealCallback | None:
             return
         victims = [other for other in context.nodes if other.up]
         fault.stop(victims, power_cut=True)
-        _damage(fault, node, disk, "bit rot")
+        hits_vote = rng.random() < UNDECIDED_VOTE_PROBABILITY
+        _damage(fault, node, disk, "bit rot", _first_undecided_commands(node) if hits_vote else b"")
         fault.schedule_restart(victims)
 
     context.world.after(
@@ -171,6 +177,13 @@ def _corrupt_during_power_cut(fault: ActiveFault) -> HealCallback | None:
         fault.schedule_restart([node])
 
     return undo
+
+
+def _first_undecided_commands(node: SimNode) -> bytes:
+    """Return the commands of a node's oldest undecided vote, or nothing if it has none."""
+    facts = node.facts
+    commands = (facts.accepted[slot][1].commands for slot in sorted(facts.undecided_slots))
+    return next(filter(None, commands), b"")
 
 
 def wipe_disk(fault: ActiveFault) -> HealCallback | None:
