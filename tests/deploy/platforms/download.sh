@@ -8,13 +8,13 @@ debian() {
 
 if [[ ! -f base.tar ]]; then
     echo "building a stand-in for python:3.15-slim from packages"
-    debian partial.tar --variant=essential --include=passwd
     rm -rf python # Debian's is too old
     micromamba create --quiet --yes --prefix "$PWD/python/usr/local" --relocate-prefix /usr/local \
         --override-channels --channel conda-forge python=3.15 pip
     mkdir python/usr/bin
     ln -s ../local/bin/python python/usr/bin/python
-    tar -rf partial.tar -C python ./usr
+    # Appending to the archive would list some directories twice, which `docker import` refuses.
+    debian partial.tar --variant=essential --include=passwd --customize-hook='sync-in python/usr /usr'
     tar --delete -f partial.tar ./dev # a user namespace cannot create devices
     mv partial.tar base.tar
 fi
