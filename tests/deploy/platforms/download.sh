@@ -13,8 +13,10 @@ if [[ ! -f base.tar ]]; then
         --override-channels --channel conda-forge python=3.15 pip
     mkdir python/usr/bin
     ln -s ../local/bin/python python/usr/bin/python
-    # Appending to the archive would list some directories twice, which `docker import` refuses.
-    debian partial.tar --variant=essential --include=passwd --customize-hook='sync-in python/usr /usr'
+    # Appending Python to the archive would list some directories twice, which `docker import` refuses.
+    # Without libc.conf, the libraries in /usr/local/lib do not replace Debian's, such as D-Bus's libexpat.
+    debian partial.tar --variant=essential --include=passwd --customize-hook='sync-in python/usr /usr' \
+        --customize-hook='rm "$1/etc/ld.so.conf.d/libc.conf"'
     tar --delete -f partial.tar ./dev # a user namespace cannot create devices
     mv partial.tar base.tar
 fi

@@ -26,12 +26,14 @@ echo "*.example $(</root/.ssh/id_ed25519.pub)" >/root/.ssh/known_hosts
 install -d -m 777 /mnt/archive
 docker network create machines
 for machine in "${MACHINES[@]}"; do
-    # The privileges are those of the sandbox's user namespace.
+    # The privileges are those of the sandbox's user namespace. LoadCredential= needs shared mounts, which
+    # systemd sets up on a real machine, but not in a container.
     docker run --detach --pull never --{name,hostname}="$machine.example" --network machines \
         --privileged --cgroupns private --tmpfs /run --env container=docker \
         -v /usr:/usr:ro -v /opt/paxos:/opt/paxos:ro -v /repository:/opt/src:ro -v /root/.ssh:/root/.ssh:ro \
         -v "$SHOP:/srv/release:ro" -v /mnt/archive:/mnt/archive python:3.15-slim sh -c "
             echo $machine.example >/etc/hostname; systemd-machine-id-setup; systemd-sysusers
+            mount --make-rshared /
             umount -R /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec /usr/lib/systemd/systemd"
     docker inspect --format "{{.NetworkSettings.Networks.machines.IPAddress}} $machine.example" "$machine.example" >>/etc/hosts
     retry on "$machine" 'systemd-run -p RuntimeDirectory=sshd /usr/sbin/sshd -D -f /dev/null -h /root/.ssh/id_ed25519'
